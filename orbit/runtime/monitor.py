@@ -30,6 +30,7 @@ import h11
 import msgspec
 
 from orbit.runtime.address import Address as Address  # noqa: PLC0414 - those who listen import it from here
+from orbit.runtime.address import cannot_listen
 from orbit.runtime.logs import get_logger
 
 if TYPE_CHECKING:
@@ -181,13 +182,13 @@ async def _listen(address: Address) -> list[socket.socket]:
             listeners.append(socket.create_server(where[:2], family=family))
             listeners[-1].setblocking(False)
     except UnicodeError:  # a host name with an empty or too long part
-        raise CannotListen(f"cannot listen on {address}: this is not an address") from None
+        raise CannotListen(cannot_listen(address, "this is not an address")) from None
     except OSError as error:
         for one in listeners:
             one.close()
         # Python repeats the address in its own text. Errors of the name lookup have negative numbers.
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
-        raise CannotListen(f"cannot listen on {address}: {reason}") from None
+        raise CannotListen(cannot_listen(address, reason)) from None
     return listeners
 
 

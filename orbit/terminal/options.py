@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from orbit.runtime.address import Address, parse_address
+from orbit.runtime.address import Address, GivenAddress, parse_address
 from orbit.runtime.settings import SettingsError, clean
 from orbit.terminal.durations import Duration
 
@@ -80,11 +80,16 @@ class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 t
         if isinstance(value, Address):
             return value
         try:
-            return parse_address(clean(self.name, value))
+            address = parse_address(clean(self.name, value))
         except SettingsError as error:
             return self._refuse(error.reason, param, ctx)
         except ValueError as error:
             return self._refuse(str(error), param, ctx)
+        if param is None:
+            return address
+        given = GivenAddress(*address)
+        given.source = f"{param.opts[0]} or {param.envvar}" if param.envvar else param.opts[0]
+        return given
 
     def _refuse(self, message: str, param: click.Parameter | None, ctx: click.Context | None) -> Never:
         self.fail(message, param, ctx)

@@ -16,6 +16,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.page.access import read_access
 from orbit.protocol.limits import KIB, Limits
+from orbit.runtime.address import cannot_listen
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.monitor import CannotListen
@@ -180,7 +181,7 @@ async def _serve(dsn: DSN, listen: Address, watched: Watched, lanes: int, limits
             try:
                 listening = listener(*listen)
             except OSError as error:
-                _fail(f"cannot listen on {listen}: {error.strerror}")
+                _fail(cannot_listen(listen, error.strerror))
             with listening:
                 return await _run(platform, listening, watched, shutdown)
     except CannotListen as error:

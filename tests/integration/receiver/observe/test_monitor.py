@@ -150,7 +150,8 @@ async def test_an_address_in_use_ends_it_before_it_takes_anything(
     taken = node.base_url.removeprefix("http://")
     answer = await ran.one("consume", "--http", taken, variables=variables)
     assert answer[:2] == (1, "")
-    assert answer.said == [f"error: cannot listen on {taken}: Address already in use"]
+    reason = "Address already in use (the address in --http or RECEIVER_HTTP)"
+    assert answer.said == [f"error: cannot listen on {taken}: {reason}"]
 
 
 async def test_an_address_without_a_host_is_a_usage_error(ran: Commands, variables: dict[str, str]) -> None:

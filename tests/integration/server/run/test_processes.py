@@ -243,6 +243,7 @@ async def test_a_node_whose_port_is_taken_exits_with_1(platform_dsn: DSN, node: 
     record = json.loads(line)
     assert record["message"] == "ended by an error"
     assert record["reason"].startswith(f"cannot listen on {address}: Address already in use")
+    assert "--listen" in record["reason"]
     assert plain == f"error: {record['reason']}"
 
 
