@@ -10,12 +10,13 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from errno import EBADF
-from traceback import print_tb
+from traceback import format_tb
 from typing import Final, NoReturn
 
 from orbit.runtime.extras import MissingExtra, load
 from orbit.runtime.output import OutputFailed
-from orbit.runtime.process.lifetime import FAILURE, INTERRUPTED, READER_LEFT, begin, leave
+from orbit.runtime.process.journal import is_journal
+from orbit.runtime.process.lifetime import FAILURE, INTERRUPTED, READER_LEFT, begin, leave, say_error
 
 USAGE: Final = 2
 _OF_A_RECEIVER: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE", "DJANGO_SETTINGS_MODULE")
@@ -84,15 +85,32 @@ def _start(
 
     def command() -> None:
         if not runs_another and (wrong := _not_utf_8(sys.argv)):
-            sys.stderr.write(f"error: {wrong}\n")
+            say_error(f"error: {wrong}")
             raise SystemExit(USAGE)
         try:
-            load(where, extra)(obj=obj)  # `receiver` imports its libraries only when it runs a command
+            _run_click(load(where, extra), obj)  # `receiver` imports its libraries only when it runs a command
         except MissingExtra as error:
-            sys.stderr.write(f"{program} {error}\n")
+            say_error(f"{program} {error}")
             raise SystemExit(USAGE) from None
 
     run_command(command, drains=any(name in drains for name in sys.argv[1:2]), as_shell=runs_another)
+
+
+def _run_click(main: Callable[..., object], obj: object) -> None:
+    """Run a program of click. In systemd's journal, click's own report of a wrong option would have no level."""
+    if not is_journal(2):
+        main(obj=obj)
+        return
+    from click import Abort, ClickException
+
+    try:
+        code = main(obj=obj, standalone_mode=False)
+    except ClickException as error:
+        say_error(f"error: {error.format_message()}")
+        raise SystemExit(error.exit_code) from None
+    except Abort:
+        raise SystemExit("error: aborted") from None
+    raise SystemExit(code if isinstance(code, int) else 0)
 
 
 def _not_utf_8(arguments: Sequence[str]) -> str | None:
@@ -128,9 +146,9 @@ def _code_of(command: Callable[[], object]) -> int:
         text, code = "error: interrupted", INTERRUPTED
     except Exception as error:  # noqa: BLE001 - the process ends here
         # Only positions, because the text of an unexpected error can contain secrets.
-        print_tb(error.__traceback__)
-        text, code = f"error: unexpected {type(error).__name__}", FAILURE
+        positions = "".join(format_tb(error.__traceback__))
+        text, code = f"{positions}error: unexpected {type(error).__name__}", FAILURE
     else:
         return 0
-    sys.stderr.write(f"{text}\n")
+    say_error(text)
     return code

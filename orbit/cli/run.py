@@ -14,6 +14,7 @@ from orbit.protocol.http.patterns import in_words
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
+from orbit.runtime.process.journal import as_error
 from orbit.runtime.process.loop import run as run_loop
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import (
@@ -107,7 +108,7 @@ def say(text: str) -> None:
 
 def fail(message: str, code: int = FAILURE) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
-    say(f"error: {message}")
+    say(as_error(f"error: {message}"))
     raise SystemExit(code)
 
 

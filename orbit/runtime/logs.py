@@ -7,6 +7,8 @@ exceptions appear as classes and positions without their texts (because a databa
 The application's records keep their whole message and traceback, and name the task that has logged them.
 
 The application's own handlers stay, and also get this project's warnings and errors.
+
+In systemd's journal, each line also has its record's level.
 """
 
 from __future__ import annotations
@@ -27,9 +29,18 @@ from structlog.dev import ConsoleRenderer
 
 from orbit.runtime.advice import as_typed
 from orbit.runtime.exceptions import is_a
+from orbit.runtime.process import journal
 from orbit.runtime.process.streams import background_stderr
 from orbit.runtime.records import emit, enable_loggers, is_ours, logs_details
-from orbit.runtime.task_logs import bounded, escaped, indented, name_tasks_on_consoles, prints_to, task_members
+from orbit.runtime.task_logs import (
+    bounded,
+    escaped,
+    indented,
+    name_tasks_on_consoles,
+    prints_to,
+    prints_to_journal,
+    task_members,
+)
 
 DENIED: Final = ("token", "password", "secret", "proof", "result", "payload", "dsn", "authorization")
 """A member is never logged if its name contains one of these words."""
@@ -64,6 +75,15 @@ class _Console(logging.StreamHandler[TextIO]):
         self.steps: list[Any] = []
         """The processors of this project's loggers. They are not structlog's own, which belong to the application."""
         self._descriptors = descriptors
+        self.in_journal = prints_to_journal(self)
+
+    def format(self, record: logging.LogRecord) -> str:
+        """The level is not left to the formatter, because an application can replace that."""
+        return self.with_level(super().format(record), record.levelno)
+
+    def with_level(self, text: str, level: int) -> str:
+        """Return a record's text as it is written."""
+        return journal.with_priority(text, level) if self.in_journal else text
 
     def install(self) -> None:
         """Become the first handler of the root logger, and configure structlog unless the application has done so."""
@@ -128,6 +148,8 @@ def configure_logging(
         _drop_bodies,
     ]
     renderer: list[Any] = [structlog.processors.EventRenamer("message"), _lead]
+    if as_json and handler.in_journal:
+        renderer.append(_fit_journal)
     renderer.append(_as_json if as_json else partial(_as_text, ConsoleRenderer(colors=False, event_key="message")))
     formatter = structlog.stdlib.ProcessorFormatter(
         foreign_pre_chain=[_with_traceback, _choose_text, *common],
@@ -135,7 +157,7 @@ def configure_logging(
     )
     handler.setFormatter(formatter)
     if background is not None:
-        background.lost = partial(_lost, formatter)
+        background.lost = partial(_lost, handler, formatter)
     if not logging.root.handlers:
         logging.root.setLevel(level)
     for quiet in map(logging.getLogger, _QUIET):
@@ -275,18 +297,16 @@ def _advise(record: _Record) -> _Record:
     return record
 
 
-def _lost(formatter: logging.Formatter, count: int) -> str:
-    level = logging.WARNING
-    return formatter.format(
-        logging.LogRecord(__name__, level, "", 0, "%d lines were lost; nobody read them", (count,), None)
-    )
+def _lost(handler: _Console, formatter: logging.Formatter, count: int) -> str:
+    record = logging.LogRecord(__name__, logging.WARNING, "", 0, "%d lines were lost; nobody read them", (count,), None)
+    return handler.with_level(formatter.format(record), record.levelno)
 
 
-def _write(handler: logging.StreamHandler[TextIO], _logger: Any, _method: str, line: str) -> Never:
+def _write(handler: _Console, _logger: Any, method: str, line: str) -> Never:
     """Write a line where the handler writes, and end the record there. A line that cannot be written is lost."""
     handler.acquire()
     try:
-        handler.stream.write(f"{line}\n")
+        handler.stream.write(f"{handler.with_level(line, _LEVELS[method])}\n")
         handler.stream.flush()
     except (OSError, ValueError):
         pass
@@ -300,6 +320,20 @@ def _as_json(_logger: Any, _method: str, record: _Record) -> str:
         return msgspec.json.encode(record).decode()
     except (UnicodeEncodeError, TypeError, msgspec.MsgspecError):  # such as half of a surrogate pair
         return json.dumps(record, default=lambda value: f"<{type(value).__name__}>")  # a log must not fail its caller
+
+
+def _fit_journal(logger: Any, method: str, record: _Record) -> _Record:
+    """Take the middle out of the longest texts until the line fits. Of a line that journald cuts, no part is JSON."""
+    room = journal.LINE_BYTES - len("<4>\n")
+    while len(_as_json(logger, method, record).encode()) > room:
+        texts = {name: value for name, value in record.items() if isinstance(value, str)}
+        name, text = max(texts.items(), key=lambda member: len(member[1]))
+        kept = len(text) // 3
+        shorter = f"{text[:kept]}[...]{text[len(text) - kept :]}"
+        if len(shorter) >= len(text):  # the line is long because of the number of its members
+            break
+        record[name] = shorter
+    return record
 
 
 def _as_text(render: ConsoleRenderer, logger: Any, method: str, record: _Record) -> str:

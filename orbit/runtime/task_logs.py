@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, cast
 
+from orbit.runtime.process.journal import is_journal, with_priority
 from orbit.runtime.records import all_handlers, is_ours
 
 TEXT_MAX: Final = 32_000
@@ -17,6 +18,7 @@ TEXT_MAX: Final = 32_000
 
 # Control codes but tabs and line ends, what changes the direction of text, and halves of surrogate pairs.
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_PRIORITY: Final = re.compile(r"<[0-7]>")
 
 
 class _Task(NamedTuple):
@@ -87,25 +89,38 @@ def prints_to(handler: logging.Handler, descriptors: tuple[int, ...]) -> bool:
     return False
 
 
+def prints_to_journal(handler: logging.Handler) -> bool:
+    """Whether a handler writes to stdout or stderr, and that stream is systemd's journal."""
+    return prints_to(handler, tuple(filter(is_journal, (1, 2))))
+
+
 def name_tasks_on_consoles() -> None:
     """Let the handlers that print plain text on stdout or stderr name the task. Can be called again.
+
+    In systemd's journal, all their lines also get the level of their record.
 
     A formatter of another class stays as it is, because it may write JSON or colours, or name the task itself.
     """
     for handler in all_handlers():
         formatter = handler.formatter or logging.Formatter()
         if type(formatter) is logging.Formatter and prints_to(handler, (1, 2)):
-            handler.setFormatter(_TaskFormatter(formatter))
+            handler.setFormatter(_TaskFormatter(formatter, in_journal=prints_to_journal(handler)))
 
 
 class _TaskFormatter(logging.Formatter):
     """Writes `name[id]: ` before the message of a task's record, as Celery does, and keeps the rest of the format."""
 
-    def __init__(self, plain: logging.Formatter) -> None:
+    def __init__(self, plain: logging.Formatter, *, in_journal: bool) -> None:
         super().__init__()
         self._plain = plain
+        self._in_journal = in_journal
 
     def format(self, record: logging.LogRecord) -> str:
+        text = self._named(record)
+        # The application's own format may already begin with a priority.
+        return with_priority(text, record.levelno) if self._in_journal and not _PRIORITY.match(text) else text
+
+    def _named(self, record: logging.LogRecord) -> str:
         task = _TASK.get()
         if task is None or is_ours(record.name):
             return self._plain.format(record)

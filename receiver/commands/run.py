@@ -15,6 +15,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger, importing_application
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
+from orbit.runtime.process.journal import as_error
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import expected, sentence
@@ -141,7 +142,7 @@ def say(text: str) -> None:
 
 def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
-    say(f"error: {message}")
+    say(as_error(f"error: {message}"))
     raise SystemExit(code)
 
 

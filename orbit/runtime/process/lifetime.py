@@ -20,6 +20,7 @@ from types import FrameType
 from typing import Any, Final, NoReturn, TypeAlias
 
 from orbit.runtime.output import OutputFailed, guard_stdout
+from orbit.runtime.process.journal import as_error
 from orbit.runtime.process.native import Empty, SimpleQueue, is_patched, original, start_thread
 from orbit.runtime.process.streams import LAST_LINES_S, background_stderr, drain_stderr, occupy_closed
 
@@ -67,7 +68,7 @@ class _Early:
             return
         for undo in self.undo:
             undo()
-        sys.stderr.write("error: interrupted\n")
+        say_error("error: interrupted")
         exit_now(FAILURE if self.drains else 128 + number if self.as_shell else INTERRUPTED)
 
 
@@ -94,6 +95,11 @@ def show_crashes() -> None:
     """If C code crashes the process, write the lines of its threads to stderr. Otherwise nothing says where."""
     if not faulthandler.is_enabled():
         faulthandler.enable(2)
+
+
+def say_error(text: str) -> None:
+    """Write why the process ends to stderr."""
+    sys.stderr.write(f"{as_error(text)}\n")
 
 
 def received() -> list[signal.Signals]:
@@ -124,7 +130,7 @@ def leave(code: int) -> NoReturn:
     except (OSError, OutputFailed) as error:
         if isinstance(error, OutputFailed) and error.reader_left:
             exit_now(code or READER_LEFT)
-        sys.stderr.write(f"error: {error}\n")
+        say_error(f"error: {error}")
         code = code or FAILURE
     exit_now(code)
 

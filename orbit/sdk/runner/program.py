@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import sys
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.output import OutputFailed, write_lines
-from orbit.runtime.process.lifetime import is_finishing, keep_exit_code, show_crashes
+from orbit.runtime.process.lifetime import is_finishing, keep_exit_code, say_error, show_crashes
 from orbit.runtime.process.loop import run
 from orbit.runtime.process.streams import background_stderr, occupy_closed
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
@@ -86,7 +85,7 @@ class Program:
             separate_loops()
             code = run(self._main(os.environ if variables is None else variables, drain_s, late))
         except InvalidConfiguration as error:
-            print(error, file=sys.stderr)  # noqa: T201 - a program's own output
+            say_error(str(error))
             code = 2
         keep_exit_code(code)
         return code

@@ -7,14 +7,15 @@ the table from `tables` into the text: `f"SELECT … FROM {tasks}"`.
 from __future__ import annotations
 
 import os
-import sys
 from typing import Final
+
+from orbit.runtime.process.lifetime import say_error
 
 VARIABLE: Final = "ORBIT_TABLES"
 _CHOSEN: Final = os.environ.get(VARIABLE) or "separate"
 if _CHOSEN not in {"separate", "embedded"}:
     # This happens during an import, where no command could catch an error and print it.
-    sys.stderr.write(f"error: {VARIABLE}: must be 'separate' or 'embedded', not {_CHOSEN!r}\n")
+    say_error(f"error: {VARIABLE}: must be 'separate' or 'embedded', not {_CHOSEN!r}")
     raise SystemExit(2)
 
 EMBEDDED: Final = _CHOSEN == "embedded"

@@ -15,6 +15,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.permissions import Permission
 from orbit.runtime.output import OutputFailed, write_lines
+from orbit.runtime.process.journal import as_error
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.runtime.settings import SettingsError
 from orbit.server.records.migrate import MigrationError, UnknownSchema
@@ -92,7 +93,7 @@ def database(environment: Environment) -> DSN:
 
 def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
-    click.echo(f"error: {message}", err=True)
+    click.echo(as_error(f"error: {message}"), err=True)
     raise SystemExit(code)
 
 
