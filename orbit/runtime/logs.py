@@ -121,6 +121,9 @@ _FACTORY: Final = structlog.stdlib.LoggerFactory()
 _console: _Console | None = None
 """None inside somebody else's program, which never calls `configure_logging`."""
 
+_only_for_debugging: Final[set[str]] = set()
+"""The loggers of `log_info_as_debug`."""
+
 
 def configure_logging(
     level: str = "INFO", stream: TextIO | None = None, *, as_json: bool | None = None, prints_data: bool = True
@@ -195,6 +198,26 @@ def get_logger(name: str) -> structlog.stdlib.BoundLogger:
     return cast("structlog.stdlib.BoundLogger", _Logger(name))
 
 
+def configured_level() -> str:
+    """Return the level of `configure_logging`. The root logger has another one if the application has set it."""
+    return logging.getLevelName(logging.root.level if _console is None else _console.lowest)
+
+
+def log_info_as_debug(*names: str) -> None:
+    """From now on, give the INFO records of these loggers the level DEBUG. Warnings and errors stay as they are."""
+    _only_for_debugging.update(names)
+    for name in names:
+        logging.getLogger(name).addFilter(_info_as_debug)
+
+
+def _info_as_debug(record: logging.LogRecord) -> bool:
+    """For the modules that log without structlog."""
+    if record.levelno != logging.INFO:
+        return True
+    record.levelno, record.levelname = logging.DEBUG, "DEBUG"
+    return logging.getLogger(record.name).isEnabledFor(logging.DEBUG)
+
+
 def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, str | int | None]]) -> None:
     """Log one line for each row. All rows have the same members.
 
@@ -231,7 +254,15 @@ class _Logger:
 
     def __getattr__(self, method: str) -> Any:
         steps = [_hand_over] if _console is None else _console.steps
-        return getattr(structlog.stdlib.BoundLogger(self._logger, steps, {}), method)
+        return getattr(_BoundLogger(self._logger, steps, {}), method)
+
+
+class _BoundLogger(structlog.stdlib.BoundLogger):
+    """Follows `log_info_as_debug`, also after `bind`."""
+
+    def info(self, event: str | None = None, *args: Any, **members: Any) -> Any:
+        log = super().debug if self.name in _only_for_debugging else super().info
+        return log(event, *args, **members)
 
 
 def _hand_over(logger: logging.Logger, method: str, record: _Record) -> Never:

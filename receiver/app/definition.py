@@ -101,6 +101,7 @@ class App(Router, WorkerRunner):
         self._defaults = app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None
         self._queue_of: dict[Capability, str | None] = {}
+        self._defined: set[tuple[str, str]] = set()
         self._registry.wanted = self._takes
         self._registry.group_of = self._group_of
         self._bodies: dict[tuple[str | None, str], Function] = {}
@@ -182,7 +183,9 @@ class App(Router, WorkerRunner):
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             implied = exactly_once.OPTIONS if options.get("exactly_once") else {}
-            return self._define(name, function, {**self._task_defaults(), **implied, **options})
+            task = self._define(name, function, {**self._task_defaults(), **implied, **options})
+            self.note_task(name, task.queue_name)
+            return task
 
         return typing.cast("_Decorator", define)
 
@@ -207,6 +210,17 @@ class App(Router, WorkerRunner):
         self._expect(name)
         if handler.capability.payload_version == exactly_once.CELERY:
             self._celery_names.add(name)
+
+    def note_task(self, name: str, queue_name: str) -> None:
+        """Record a task that the application has defined, for `served_tasks`. Not for applications."""
+        self._defined.add((name, queue_name))
+
+    def served_tasks(self) -> set[str]:
+        """Return the names of the application's tasks in this process's `queues`. Not for applications.
+
+        `taken` does not tell them: a framework has handlers of its own, and can run many tasks with one.
+        """
+        return {name for name, queue in self._defined.copy() if self._queues is None or queue in self._queues}
 
     def add_resolution(self, name: str, function: Function) -> None:
         """Name the function for a success that a person has decided on. Not for applications."""

@@ -35,6 +35,8 @@ class WorkOptions(NamedTuple):
 class Companion(Protocol):
     """What a framework runs beside the worker of `receiver work`."""
 
+    hostname: str
+    """The worker's name in the framework."""
     waits_for_tasks: bool
     """Whether a drain lasts until the running tasks end, unless the command limits it."""
 

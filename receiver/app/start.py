@@ -55,7 +55,10 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
     if not first:
         return await located(settings)
     subscription_id = (await subscribe(settings)).subscription_id
-    _log.info("subscription created", subscription_id=subscription_id)
+    if settings.embedded:  # its user never deals with a subscription
+        _log.debug("subscription created", subscription_id=subscription_id)
+    else:
+        _log.info("subscription created", subscription_id=subscription_id)
     return dataclasses.replace(settings, subscription_id=subscription_id)
 
 

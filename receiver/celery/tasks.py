@@ -121,7 +121,10 @@ class Tasks:
 
     def _add(self, task: Any) -> None:
         name = name_of(task.name)
-        self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue_of(self._celery, task.name))
+        queue = queue_of(self._celery, task.name)
+        self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue)
+        if not task.name.startswith("celery."):  # Celery's banner leaves its own tasks out in the same way
+            self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURES)(partial(self._failed, task))
         if self._has_backend:
             self._app.add_resolution(name, Function(partial(self._resolved, task)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from functools import cache
 from typing import TYPE_CHECKING, Final
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from orbit.runtime import advice
+from orbit.runtime.logs import configured_level, log_info_as_debug
 from orbit.runtime.process.lifetime import received
 from orbit.runtime.settings import SettingsError
 from receiver.django.installed import is_embedded as has_embedded_app
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 SERVICES: Final = frozenset({"consume", "work"})
 """The commands that run until they are stopped. The node of any other only answers, so a look changes nothing."""
+_OF_CONNECTIONS: Final = ("orbit.sdk.events.consumer", "orbit.sdk.runner.link")
+"""These loggers say that they are connected to Orbit. With an embedded one, that is no news."""
 
 
 def orbit_variables() -> Mapping[str, str]:
@@ -51,7 +53,8 @@ def _start(context: click.Context) -> tuple[Node, str] | None:
         return None
     advice.embedded = True
     is_service = context.command.name in SERVICES
-    level = logging.getLevelName(logging.root.level) if is_service else "WARNING"
+    level = configured_level() if is_service else "WARNING"
+    log_info_as_debug(*_OF_CONNECTIONS)
     node = Node(os.environ, background=is_service, log_level=level, connections=_connections_of_node())
     context.find_root().call_on_close(node.stop)
     try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from operator import itemgetter
@@ -30,6 +31,7 @@ from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
+from receiver.commands.banner import Banner
 from receiver.commands.errors import log_end
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
 from receiver.commands.retention import doubt_about_retention
@@ -112,7 +114,10 @@ def work(
     warn_of_exposure(settings.dsn)
     if reason := doubt_about_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
-    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, companions=companions)):
+    banner = Banner(app, companions[0].hostname if companions else hostname or socket.gethostname())
+    serve_page = banner.naming(page_of(page))
+    serving = _work(app, settings, drain_s, http, serve_page, requests=requests, companions=companions, banner=banner)
+    if not run(serving):
         fail("stopped before the drain was complete", FAILURE)
 
 
@@ -164,6 +169,7 @@ async def _work(
     *,
     requests: int | None,
     companions: Sequence[Companion],
+    banner: Banner,
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely."""
     began = False
@@ -190,7 +196,7 @@ async def _work(
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.relay.activity.has_backlog = lambda: worker_of(app).has_backlog
         monitor.stalled = stalled = lambda: app.health.stalled
-        _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
+        banner.show(settings)
         async with AsyncExitStack() as stack:
             for companion in companions:
                 await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))

@@ -110,6 +110,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             super().validate_task(task)
         else:
             self._api.BaseTaskBackend.validate_task(self, task)
+        app.note_task(task.module_path, _queue_for(task.queue_name))  # Django has no list of its tasks
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Write the task into the outbox. Raises InvalidTask, TypeError, and InvalidRequest beyond Orbit's limits."""

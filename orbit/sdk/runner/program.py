@@ -45,7 +45,8 @@ async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutd
         await asyncio.wait([running, asked[0]], return_when=asyncio.FIRST_COMPLETED)
         if shutdown.drain.is_set():
             received = "" if shutdown.first is None else f"received {shutdown.first.name}; "
-            _log.info("worker: %sdraining for at most %.0f s", received, drain_s)
+            running_now = f"running tasks: {runner.counts.running}; a second signal stops at once"
+            _log.info("worker: %sdraining for at most %.0f s; %s", received, drain_s, running_now)
             worker_of(runner).drain_within(drain_s)
             await asyncio.wait([running, asked[1]], return_when=asyncio.FIRST_COMPLETED)
         if shutdown.hard.is_set():

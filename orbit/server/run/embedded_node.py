@@ -22,6 +22,7 @@ from orbit.protocol.embedded import RESTORED, Done, Failed, Migrate
 from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.garbage import collect_less_often
+from orbit.runtime.logs import log_info_as_debug
 from orbit.runtime.process.lifetime import FAILURE, exit_now
 from orbit.runtime.process.loop import run
 from orbit.runtime.settings import Environment, SettingsError
@@ -51,6 +52,14 @@ OTHERS_S: Final = 0.3
 worker at once, and the others only have to notice what that one cannot take."""
 CREDENTIAL_CHECK_S: Final = 60.0
 """The parent's token is not revoked. It ends with the parent."""
+
+_ROUTINE: Final = (
+    "orbit.server.run.app",
+    "orbit.server.web.sessions.consumer",
+    "orbit.server.web.sessions.socket",
+    "orbit.server.web.sessions.worker",
+)
+"""These loggers tell how the node talks with its parent, in a log that people read for their tasks."""
 
 _EXPECTED: Final = (DatabaseError, MigrationError, UnfitServer, UnknownSchema, embedded.NotInstalled)
 
@@ -94,6 +103,7 @@ async def _check_fence(dsn: DSN) -> None:
 async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], parent_left: Future[None]) -> None:
     limits = limits_for(os.environ, embedded=True)
     limits = replace(limits, connections=CLIENTS, node_others_s=OTHERS_S, credential_check_s=CREDENTIAL_CHECK_S)
+    log_info_as_debug(*_ROUTINE)
     if request.log_level != "DEBUG":
         # The parent says when it starts and stops, and it has made every request itself.
         for name in ("uvicorn", "orbit.server.web.http.endpoint"):

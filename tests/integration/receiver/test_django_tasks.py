@@ -96,6 +96,13 @@ async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path,
     assert [[one.labels["queue_name"] for one in page.tasks] for page in (done, waiting)] == [["mail"], ["default"]]
 
 
+@pytest.mark.long
+async def test_the_start_counts_the_imported_tasks_and_not_their_one_handler(site):
+    code = f"import {SITE}.jobs.work; from receiver.django import app; print(*app.served_tasks())"
+    out, _ = await manage("shell", "-v0", "-c", code, variables=site)
+    assert {name.rpartition(".")[0] for name in out.split()} == {f"{SITE}.jobs.work"}
+
+
 async def test_an_old_backport_is_refused_with_the_version_that_is_needed(site, tmp_path):
     variables = site | old_backport(tmp_path) | {"SITE_TASKS": "django_tasks"}
     async with SiteProcess("shell", "-c", f"import {SITE}.jobs.work", variables=variables) as process:
