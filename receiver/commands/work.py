@@ -114,7 +114,7 @@ def work(
     warn_of_exposure(settings.dsn)
     if reason := doubt_about_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
-    banner = Banner(app, companions[0].hostname if companions else hostname or socket.gethostname())
+    banner = Banner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
     serve_page = banner.naming(page_of(page))
     serving = _work(app, settings, drain_s, http, serve_page, requests=requests, companions=companions, banner=banner)
     if not run(serving):
