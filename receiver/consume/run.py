@@ -23,6 +23,7 @@ from receiver.app.definition import App
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
+from receiver.consume.requested_retries import RequestedRetries
 from receiver.embedded.halt import halt
 from receiver.flows.checks import Checks
 from receiver.handler.router import Router, has_batches
@@ -211,6 +212,9 @@ async def consume(
                 watches = [
                     outages,
                     early.run(embedded=settings.embedded),
+                    RequestedRetries(client, settings.subscription_id, queue, quarantine, admission).run(
+                        shutdown.drain
+                    ),
                     mistakes,
                     relay.run(),
                     commits,

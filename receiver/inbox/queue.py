@@ -71,6 +71,8 @@ class Entry(RetryState):
     event: Event
     position: int = 0
     low_priority: bool = False
+    is_requested: bool = False
+    """Whether a person has asked for this try, which overrides an earlier discard."""
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -165,12 +167,16 @@ class InboxQueue:
         finally:
             caller.gone = True
 
-    async def apply(self, event: Event, *, deadline: float) -> Applied:
+    async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that has no lease to release. `deadline` is a time of the lease clock.
+
+        An event that `is_requested` runs alone, because a group that fails would call its function again.
 
         Raises EventRefused and Undecided. Safe to cancel; see `unconfirmed_behind`.
         """
         entry = Entry(event=event, deadline=deadline)
+        if is_requested:
+            entry.is_requested, entry.low_priority, entry.largest_group = True, True, 1
         try:
             async with aclosing(self.put([entry])) as decisions:
                 decision, _ = await anext(decisions)
@@ -256,7 +262,7 @@ class InboxQueue:
         # Without a handler, the first delivery of an event skips this query: storing it changes none of the user's
         # rows.
         if self._find_discarded is not None and (calls is not None or group[0].low_priority):
-            discarded = await self._find_discarded([one.event_id for one in events])
+            discarded = await self._find_discarded([one.event.event_id for one in group if not one.is_requested])
         wanted = [one for one in events if one.event_id not in discarded]
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
         return [Discarded() if one.event_id in discarded else next(verdicts) for one in events]

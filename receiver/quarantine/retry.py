@@ -20,24 +20,29 @@ WITHIN_S: Final = 30.0
 
 
 async def retry(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Apply an event. Return None if the quarantine does not have it.
+    """Like `retry_in`, with a queue of its own."""
+    async with InboxQueue(store) as queue:
+        return await retry_in(queue, quarantine, delivery_id)
+
+
+async def retry_in(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
+    """Apply an event, also a discarded one. Return None if the quarantine does not have it.
 
     Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors
-    of the quarantine, and SettingsError if it needs a handler that `store` lacks.
+    of the quarantine, and SettingsError if it needs a handler that `queue` lacks.
     Safe to cancel and to repeat: an event that is already stored is a duplicate.
     """
     found = await quarantine.read(delivery_id)
     if found is None:
         return None
     entry, text = found
-    if entry.reason == Outcome.HANDLER_FAILED and store.on_result is None:
+    if entry.reason == Outcome.HANDLER_FAILED and not queue.has_handler:
         raise SettingsError("RECEIVER_HANDLER", "is not set, so the event would be stored without your rows")
     try:
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
-    async with InboxQueue(store) as queue:
-        applied = await queue.apply(event, deadline=lease_clock.now() + WITHIN_S)
+    applied = await queue.apply(event, deadline=lease_clock.now() + WITHIN_S, is_requested=True)
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

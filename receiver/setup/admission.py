@@ -7,6 +7,7 @@ older than their delivery. A refusal pauses the receiver, whose probe then repea
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -20,7 +21,7 @@ from receiver.setup import names
 from receiver.setup.binding import HANDLER, identify
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
     from datetime import datetime
     from typing import TypeAlias
 
@@ -60,6 +61,7 @@ class Admission:
         self._check_server = check_server
         self._has_state = False
         self._binding: Binding | None = None
+        self._requested: set[str | None] = set()
         self.earlier_names: Sequence[str] = ()
 
     @property
@@ -88,13 +90,27 @@ class Admission:
         if not ours:
             raise Refusal("this is not the database to which the subscription is bound")
 
-    async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
+    @contextmanager
+    def requested(self, event_id: str | None) -> Iterator[None]:
+        """Admit an event however old it is, because a person has asked for it."""
+        self._requested.add(event_id)
+        try:
+            yield
+        finally:
+            self._requested.discard(event_id)
+
+    async def check(self, transaction: Transaction) -> datetime | None:
+        """Raise Refusal if this receiver must not store anything now. Return what `check_notes` does."""
         await self._check_fence(transaction)  # first, because a restore may have dropped the table of the notes
-        pruned_until = await self.check_notes(transaction)
+        return await self.check_notes(transaction)
+
+    async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
+        pruned_until = await self.check(transaction)
         if pruned_until is None or self._settings.handler is None:
             return {}
         # Only a restored Orbit delivers an event that old, and the pruned inbox cannot recognise it as a duplicate.
-        return {one.event_id: InvalidEvent(_PRUNED) for one in events if one.occurred_at <= pruned_until}
+        old = {one.event_id for one in events if one.occurred_at <= pruned_until}
+        return {event_id: InvalidEvent(_PRUNED) for event_id in old - self._requested}
 
     async def check_notes(self, transaction: Transaction) -> datetime | None:
         """Raise Refusal if the subscription was bound to another name, or only another instance has a handler.

@@ -65,6 +65,8 @@ def _act(task, given=None, *, word, acts=("return",)):
                 note(f"{word}:updated")
             case "raise":
                 raise ValueError(word)
+            case "give up" if not noted(f"{word}:goes on"):
+                raise ValueError(word)
             case "break" if not noted(f"{word}:go"):
                 raise KeyError(word)
             case "retry":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -167,3 +168,38 @@ async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
     assert [(line["event"], line["event_id"]) for line in lines] == [("refused event not kept", an_id(1))]
     assert "error 1146" in lines[0]["reason"]
     assert (await states(opened(receiver))).keys() == {an_id(2, kind="d")}
+
+
+async def admit(_: object) -> None:
+    pass
+
+
+@pytest.mark.parametrize("is_discarded", [False, True])
+async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_discarded: bool) -> None:
+    quarantine, refused = opened(receiver), conflict(1)
+    one = refused.delivery_id
+    await quarantine.keep(refused)
+    await quarantine.discard(*[one] * is_discarded)
+    assert not await quarantine.take_request(one, 3600, admit)
+
+    await quarantine.request_retry([one])
+    assert [found async for found in quarantine.requests()] == [one]
+    assert [page async for page in quarantine.discarded_before(datetime(2100, 1, 1), 10)] == []  # noqa: DTZ001
+    assert await quarantine.take_request(one, 0, admit)  # and this taker dies
+    assert await quarantine.take_request(one, 3600, admit)
+    await quarantine.request_retry([one])
+    assert not await quarantine.take_request(one, 3600, admit)
+
+    await quarantine.keep(refused)
+    (entry,) = await quarantine.entries()
+    assert (entry.is_retry_requested, entry.state) == (False, State.DISCARDED if is_discarded else State.OPEN)
+    assert [found async for found in quarantine.requests()] == []
+
+
+async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: Bench) -> None:
+    quarantine = opened(receiver)
+    await quarantine.keep(conflict(1))
+    await quarantine.request_retry([conflict(1).delivery_id])
+    await receiver.sql("UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))")
+    (entry,) = await quarantine.entries()
+    assert (entry.is_retry_requested, [found async for found in quarantine.requests()]) == (False, [])

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orbit.protocol.errors import InvalidValue
-from receiver.inbox.outcome import Outcome
-from receiver.quarantine.refusal import Refusal, different
+from receiver.app.exactly_once import CELERY, hand_back
+from receiver.inbox.outcome import HandlerFailed, Outcome
+from receiver.quarantine.refusal import DETAIL_LENGTH, Refusal, cause_in, different, split_detail
+from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 
 
@@ -20,3 +24,31 @@ def test_members_differ_by_their_text() -> None:
     one, other = an_event(1, result=1, error_code=None), an_event(1, event_type="task.failed", result=2)
     assert different(one.text, one.text) == []
     assert different(one.text, other.text) == ["error_code", "event_type", "result", "state"]
+
+
+def failure(error: Exception, versions: str = CELERY) -> Refusal:
+    event = make_event(hand_back(an_id(1), versions, {}), task_id=an_id(1))
+    failed = HandlerFailed(event.event_id, "Error", "shop.py:7", None, "a text: of ours", error)
+    return Refusal.of("d", event, Outcome.HANDLER_FAILED, failed)
+
+
+def test_only_the_message_of_a_celery_body_is_kept_and_it_stays_out_of_the_detail() -> None:
+    refused = failure(ValueError("secret\nsecond line"))
+    assert split_detail(refused.stored_detail) == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
+    assert "secret" not in repr(refused) + refused.detail
+    assert split_detail(failure(ValueError("secret"), "v1 v1").stored_detail) == (refused.detail, None)
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError
+
+
+@pytest.mark.parametrize("error", [ValueError("\udc80" * 1000), ValueError(), Unprintable()])
+def test_any_message_fits_the_column(error: Exception) -> None:
+    assert len(failure(error).stored_detail.encode().decode()) <= DETAIL_LENGTH
+
+
+@pytest.mark.parametrize("detail", ["Error at a.py:7", "Error at a.py:7: a text", "handler_failed: Error at a.py:7"])
+def test_a_detail_gives_the_cause_that_orbit_has(detail: str) -> None:
+    assert cause_in(Outcome.HANDLER_FAILED, detail) == "handler_failed: Error at a.py:7"
