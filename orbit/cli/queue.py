@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 import click
 from msgspec import UNSET
 
-from orbit.cli.run import Failed, print_answer, run
-from orbit.sdk import OrbitClient, QueueLimits
+from orbit.cli.run import Failed, once, print_answer, run, say
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, OrbitClient, OrbitError, QueueLimits
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
+from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("queue_id", "namespace", "environment", "name", "paused")
 _queue_id = click.argument("queue_id", type=IdArgument(), required=False)
+_queue_name = click.option(
+    "--queue-name",
+    "-Q",
+    multiple=True,
+    callback=once,
+    help="Only this one of Celery's queues, or the tasks with this queue_name.",
+)
 
 
 @click.group()
@@ -57,26 +67,63 @@ def show(queue_id: str | None, *, as_json: bool) -> None:
     run(work)
 
 
-@queue.command()
+@queue.command(epilog=examples("orbit queue pause", "orbit queue pause -Q mail"))
 @_queue_id
+@_queue_name
 @json_option
-def pause(queue_id: str | None, *, as_json: bool) -> None:
+def pause(queue_id: str | None, *, queue_name: str | None, as_json: bool) -> None:
     """Give workers no more tasks from a queue.
 
-    Tasks that workers already have continue. Needs the permission queues:manage.
+    Tasks that workers already have continue, and a waiting task still fails at its deadline. Needs the permission
+    queues:manage.
     """
-    print_answer(Printer(as_json, _FIRST), lambda client: client.pause_queue(queue_id or client.credentials.queue_id))
+    out = Printer(as_json, _FIRST)
+
+    async def work(client: OrbitClient) -> None:
+        try:
+            out(await client.pause_queue(queue_id or client.credentials.queue_id, queue_name=queue_name))
+        except HTTPError as error:
+            if queue_name is not None and queue_id in {None, client.credentials.queue_id}:
+                await _explain_refusal(client, error, queue_name)
+            raise
+        if queue_name is not None:
+            await _warn_of_older_workers(client)
+
+    run(work)
+
+
+async def _explain_refusal(client: OrbitClient, error: HTTPError, queue_name: str) -> None:
+    """Raise Failed if the list of workers tells more than the refusal does. Safe to cancel."""
+    try:
+        known = ", ".join((await client.list_workers()).queue_names)
+    except HTTPError as unlisted:
+        if unlisted.code == ErrorCode.UNSUPPORTED_PROTOCOL:
+            raise Failed("Orbit's node is too old to pause a queue name; upgrade it") from None
+        return
+    if error.code == ErrorCode.NOT_FOUND:
+        hint = f"the known ones are: {known}" if known else "none is known until a worker of 0.7.0 or later has run"
+        raise Failed(printable(f"no worker has described a queue with the name {queue_name!r}; {hint}")) from None
+
+
+async def _warn_of_older_workers(client: OrbitClient) -> None:
+    with suppress(OrbitError):  # the pause holds, also for a credential that cannot list workers
+        if older := sum(not one.name for one in (await client.list_workers()).workers):
+            say(f"workers that ignore this pause, because they or their nodes are older than 0.7.0: {older}")
 
 
 @queue.command()
 @_queue_id
+@_queue_name
 @json_option
-def resume(queue_id: str | None, *, as_json: bool) -> None:
+def resume(queue_id: str | None, *, queue_name: str | None, as_json: bool) -> None:
     """Give workers tasks from a queue again.
 
-    Needs the permission queues:manage.
+    What was paused with -Q is only resumed with -Q. Needs the permission queues:manage.
     """
-    print_answer(Printer(as_json, _FIRST), lambda client: client.resume_queue(queue_id or client.credentials.queue_id))
+    print_answer(
+        Printer(as_json, _FIRST),
+        lambda client: client.resume_queue(queue_id or client.credentials.queue_id, queue_name=queue_name),
+    )
 
 
 @queue.command(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 import click
+import msgspec
 from msgspec import UNSET
 
 from orbit.cli.pages import every
@@ -32,13 +33,14 @@ from orbit.sdk.task_ids import history_of
 from orbit.terminal.celery import print_with_history, run_of
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
-from orbit.terminal.lines import Members, members, shown, word
+from orbit.terminal.lines import Members, at_end, members, shown, word
 from orbit.terminal.printer import Printer, json_option
 
 _EVENT_FIRST: Final = ("record", *EVENT_FIRST)
 _AUDIT_FIRST: Final = ("record", "at", "action", "actor")
 _ATTEMPT_FIRST: Final = ("record", "epoch", "state", "outcome", "error_code", "retryable", "decision", "attempt_id")
-_ATTEMPT_COLUMNS: Final = ("record", "epoch", "state", "outcome", "cause")
+_ATTEMPT_COLUMNS: Final = ("record", "epoch", "state", "outcome", "cause", "worker")
+_AUDIT_COLUMNS: Final = ("record", "at", "action", "by")
 
 
 @click.group()
@@ -65,7 +67,7 @@ for _command in (submit, watch, list_tasks, cancel, resolve, retry):
 @show_result_option
 @click.option("--show-payload", is_flag=True, help="Print the payload too.")
 def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bool, show_payload: bool) -> None:
-    """Show the current state of a task.
+    """Show the current state of a task, and its last worker.
 
     For a task of Celery, this adds its call, its retries and its last exception. TASK_ID can be Celery's id.
     """
@@ -83,6 +85,7 @@ def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bo
         current = await client.get_task(found)
         given = shown(members(current), first=TASK_FIRST, documents=documents)
         given |= await _ending(client, current)
+        given |= await _worker(client, current)
         if "uncommitted" in given:
             say(f"the body of this exactly_once task has not committed; see: receiver show task {found}")
         if runs is None and current.payload_version == celery.PAYLOAD_VERSION and current.labels.get(celery.ID_LABEL):
@@ -124,7 +127,9 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
         await _attempts(client, task_id, Printer(as_json, columns=_ATTEMPT_COLUMNS), results)
         await _events(client, task_id, out, results)
         try:
-            await _audit(client, task_id, out, {"evidence"} if show_evidence else set())
+            await _audit(
+                client, task_id, Printer(as_json, columns=_AUDIT_COLUMNS), {"evidence"} if show_evidence else set()
+            )
         except HTTPError as error:
             if error.code != ErrorCode.PERMISSION_DENIED:
                 raise
@@ -156,6 +161,16 @@ async def _ending(client: OrbitClient, current: Task) -> Members:
     return {}
 
 
+async def _worker(client: OrbitClient, current: Task) -> Members:
+    """Return the `worker` of a task's last attempt, if it has a name. Safe to cancel."""
+    if current.attempt_count:
+        async for page in every(lambda place: client.list_attempts(current.task_id, after=place)):
+            for attempt in page.attempts:
+                if int(attempt.epoch) == current.attempt_count and attempt.worker:
+                    return {"worker": word(attempt.worker)}
+    return {}
+
+
 async def _attempts(client: OrbitClient, task_id: str, out: Printer, documents: set[str]) -> None:
     with out.table():
         async for page in every(lambda place: client.list_attempts(task_id, after=place)):
@@ -166,7 +181,7 @@ async def _attempts(client: OrbitClient, task_id: str, out: Printer, documents: 
                     # The task's cause can also come from a later attempt, or from a person's decision.
                     if (current.attempt_count, current.error_code) == (int(attempt.epoch), attempt.error_code):
                         given |= await _ending(client, current)
-                out.members(_record("attempt", given, _ATTEMPT_FIRST, documents))
+                out.members(_record("attempt", at_end(given, "worker"), _ATTEMPT_FIRST, documents))
                 for late in attempt.evidence:
                     named = {"attempt_id": word(attempt.attempt_id)} | members(late)
                     out.members(_record("evidence", named, ("record", "attempt_id"), documents))
@@ -183,7 +198,9 @@ async def _audit(client: OrbitClient, task_id: str, out: Printer, documents: set
     with out.table():
         async for page in every(lambda place: client.list_audit(task_id, after=place)):
             for entry in page.entries:
-                out.members(_record("audit", members(entry), _AUDIT_FIRST, documents))
+                details = msgspec.json.decode(entry.details, type=Members)
+                person = {"by": details["by"]} if "by" in details else {}
+                out.members(_record("audit", members(entry) | person, _AUDIT_FIRST, documents))
 
 
 def _record(kind: str, given: Members, first: tuple[str, ...], documents: set[str]) -> Members:

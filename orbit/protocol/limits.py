@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 KIB = 1024
+TEXT_NAME_MAX = 255
+"""The most characters of a name that can be any text: that of a worker, its host, one of its queues, or a person."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

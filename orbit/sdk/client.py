@@ -28,10 +28,12 @@ from orbit.protocol.http.tasks import (
     DeliveryRecord,
     DeliveryState,
     GrantAttempts,
+    PauseQueue,
     Queue,
     QueueLimits,
     QueuePage,
     ResolveTask,
+    ResumeQueue,
     SubmitTask,
     Subscription,
     SubscriptionPage,
@@ -98,17 +100,21 @@ class OrbitClient(ScheduleMethods):
         limits: Limits | None = None,
         tls: ssl.SSLContext | None = None,
         transport: Transport | None = None,
+        on_behalf_of: str | None = None,
     ) -> None:
         """Check the arguments. Opens no connection yet. Raises InvalidConfiguration.
 
         `tls` replaces the system's certificate authorities, and must verify certificates. Tests can pass a `transport`
-        that is used for HTTP requests instead of the network.
+        that is used for HTTP requests instead of the network. `on_behalf_of` names a person for the audit, which notes
+        the first 255 characters as `by`, beside the credential.
         """
+        if not isinstance(on_behalf_of, str | None):
+            raise InvalidConfiguration(f"on_behalf_of: must be a str, not {type(on_behalf_of).__name__}")
         self.limits = limits or Limits()
         self._endpoint = Endpoint.parse(url)
         self._access = Access(self._endpoint, credentials, tls)
         self._dialled = credentials.token
-        self._http = HTTP(self._access, limits=self.limits, transport=transport)
+        self._http = HTTP(self._access, limits=self.limits, transport=transport, on_behalf_of=on_behalf_of)
         self._tasks = TaskCalls(self._http, self.limits)
         self._waits = TaskWaits(self._http, self._tasks, self.limits)
 
@@ -320,13 +326,18 @@ class OrbitClient(ScheduleMethods):
         """
         return await self._http.call("GET", "/v1/workers", WorkerList)
 
-    async def pause_queue(self, queue_id: str) -> Queue:
-        """Give workers no more tasks from a queue. Tasks that they already have go on. Safe to repeat."""
-        return await self._http.call("POST", f"{_queue(queue_id)}/pause", Queue)
+    async def pause_queue(self, queue_id: str, *, queue_name: str | None = None) -> Queue:
+        """Give workers no more tasks from a queue. Tasks that they already have go on. Safe to repeat.
 
-    async def resume_queue(self, queue_id: str) -> Queue:
-        """Give workers tasks from a paused queue again. Safe to repeat."""
-        return await self._http.call("POST", f"{_queue(queue_id)}/resume", Queue)
+        With `queue_name`, this only pauses one of the names in `list_workers`, and refuses others as NOT_FOUND.
+        """
+        body = None if queue_name is None else PauseQueue(queue_name=queue_name)
+        return await self._http.call("POST", f"{_queue(queue_id)}/pause", Queue, body=body)
+
+    async def resume_queue(self, queue_id: str, *, queue_name: str | None = None) -> Queue:
+        """End the pause of a whole queue, or that of one `queue_name`. Neither ends the other. Safe to repeat."""
+        body = None if queue_name is None else ResumeQueue(queue_name=queue_name)
+        return await self._http.call("POST", f"{_queue(queue_id)}/resume", Queue, body=body)
 
     async def set_queue_limits(self, queue_id: str, limits: QueueLimits) -> Queue:
         """Replace all limits of a queue. A limit that is not given is removed. Safe to repeat."""

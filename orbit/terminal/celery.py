@@ -8,7 +8,7 @@ import msgspec
 
 from orbit.protocol.celery import status_of
 from orbit.runtime.output import write_lines
-from orbit.terminal.lines import Members, members, printable, word
+from orbit.terminal.lines import Members, at_end, members, printable, word
 
 if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryHistory
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 def print_with_history(out: Printer, task: Members, history: CeleryHistory | None) -> None:
-    """Print one line for a program, with the history last. People get a table of the runs and the traceback below."""
+    """Print one line for a program, with the history last. People get a table of the runs and the traceback below.
+
+    Only the task's `worker` follows the history, because programs rely on the order of a line, and it is newer.
+    """
     if history is None:
         out.members(task)
         return
@@ -29,7 +32,7 @@ def print_with_history(out: Printer, task: Members, history: CeleryHistory | Non
         traceback = failure.traceback
     if not out.for_people:
         given["history"] = msgspec.Raw(msgspec.json.encode(runs))
-        out.members(given | ({"last_traceback": word(traceback)} if traceback else {}))
+        out.members(at_end(given | ({"last_traceback": word(traceback)} if traceback else {}), "worker"))
         return
     out.members(given)
     write_lines("")
@@ -44,4 +47,11 @@ def run_of(task: TaskSummary) -> Members:
     """Return one task of a history."""
     status = status_of(task.state, task.error_code or task.cause, task.uncommitted)
     cause = {"cause": word(task.cause)} if task.cause else {}
-    return {"task_id": word(task.task_id), "status": word(status), **cause, "created_at": word(task.created_at)}
+    worker = {"worker": word(task.worker)} if task.worker else {}
+    return {
+        "task_id": word(task.task_id),
+        "status": word(status),
+        **cause,
+        "created_at": word(task.created_at),
+        **worker,
+    }

@@ -34,6 +34,11 @@ def shown(given: Members, *, first: Iterable[str] = (), documents: Collection[st
     return {name: value for name, value in ordered.items() if name not in DOCUMENTS or name in documents}
 
 
+def at_end(given: Members, name: str) -> Members:
+    """Move a member to the end, if it is there. Programs rely on the order of a line, so newer members come last."""
+    return dict(sorted(given.items(), key=lambda member: member[0] == name))
+
+
 def line(given: Members, *, as_json: bool) -> str:
     """Format one line."""
     if as_json:

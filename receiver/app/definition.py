@@ -104,6 +104,7 @@ class App(Router, WorkerRunner):
         self._defined: set[tuple[str, str]] = set()
         self._registry.wanted = self._takes
         self._registry.group_of = self._group_of
+        self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], Function] = {}
         self._celery_names: set[str] = set()
         self._on_resolved: dict[str, Function] = {}

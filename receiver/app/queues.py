@@ -1,4 +1,4 @@
-"""The names by which a process chooses its tasks. Orbit never sees them: a worker just declares fewer handlers."""
+"""The names by which a process chooses its tasks. No task has one in Orbit: a worker just declares fewer handlers."""
 
 from __future__ import annotations
 

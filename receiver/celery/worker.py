@@ -64,7 +64,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._forks = "prefork" in pool if options.processes is None else options.processes
-        Run.hostname = host_format(default_nodename(options.hostname))
+        Run.hostname = registry_of(app).name = host_format(default_nodename(options.hostname))
         with importing_application():
             super().__init__(
                 celery,

@@ -19,7 +19,7 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from orbit.protocol.json.enums import OpenEnum
-from orbit.protocol.limits import Limits
+from orbit.protocol.limits import TEXT_NAME_MAX, Limits
 
 END = r"\Z"
 """The end of a text in a pattern. In Python `$` also matches before a newline at the end. JSON Schema has only `$`, and
@@ -39,6 +39,7 @@ Time = Annotated[
     ),
 ]
 Version = Annotated[str, Meta(pattern="^[1-9][0-9]{0,19}" + END, max_length=20)]
+QueueName = Annotated[str, Meta(min_length=1, max_length=TEXT_NAME_MAX)]
 Code = Annotated[str, Meta(pattern="^[A-Z][A-Z0-9_]*" + END, min_length=1, max_length=64)]
 LabelValue = Annotated[str, Meta(max_length=128)]
 LABELS_MAX = 8
@@ -285,7 +286,10 @@ class ResumeSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Queue(Struct, frozen=True, kw_only=True):
-    """A queue that the caller's credential gives access to. An absent limit means no limit."""
+    """A queue that the caller's credential gives access to. An absent limit means no limit.
+
+    `paused_names` are the application's queue names that are paused, if there are any, whatever `paused` is.
+    """
 
     queue_id: Id
     namespace: Name
@@ -300,11 +304,15 @@ class Queue(Struct, frozen=True, kw_only=True):
 
 
 class PauseQueue(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/queues/{queue_id}/pause. The body is an empty object, or missing."""
+    """POST /v1/queues/{queue_id}/pause. Without `queue_name`, or without a body, it means the whole queue."""
+
+    queue_name: QueueName | UnsetType = UNSET
 
 
 class ResumeQueue(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/queues/{queue_id}/resume. The body is an empty object, or missing."""
+    """POST /v1/queues/{queue_id}/resume. Without `queue_name`, or without a body, paused names stay paused."""
+
+    queue_name: QueueName | UnsetType = UNSET
 
 
 class QueueLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

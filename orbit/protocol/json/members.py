@@ -49,6 +49,13 @@ def read_flag(value: object, path: str) -> bool:
     return value
 
 
+def read_text(value: object, path: str, *, most: int, least: int = 1) -> str:
+    """Read any text of `least` to `most` characters. Raises InvalidValue."""
+    if not isinstance(value, str) or not least <= len(value) <= most:
+        raise InvalidValue(path, f"must be a text of {least} to {most} characters")
+    return value
+
+
 def read_word(kind: type[E], value: object, path: str) -> E:
     """Read a member of an enum. Raises InvalidValue."""
     if not isinstance(value, str) or value not in kind.__members__.values():

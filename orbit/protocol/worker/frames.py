@@ -22,9 +22,10 @@ from datetime import datetime
 from typing import Any, Final, Self
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.members import read_flag, read_list, read_object
+from orbit.protocol.json.members import read_flag, read_list, read_object, read_text
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import Secret, format_time, parse_counter, parse_id, parse_name, parse_time
+from orbit.protocol.limits import TEXT_NAME_MAX
 from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
@@ -35,6 +36,7 @@ PATH: Final = "/v1/workers"
 CAPACITY_MAX: Final = 1_000
 CAPABILITIES_MAX: Final = 1_000
 CAPABILITIES_MAX_OF_OLDER_NODES: Final = 64
+PID_MAX: Final = 2**32 - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -134,7 +136,7 @@ class Welcome:
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
     first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
     `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` says the same of that member, and
-    `groups` of `Capacity.groups`.
+    `groups` and `description` of those of `Capacity`.
     """
 
     instance_id: str
@@ -148,6 +150,7 @@ class Welcome:
     retry_after: bool = False
     start_next: bool = False
     groups: bool = False
+    description: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -155,9 +158,8 @@ class Welcome:
         required = frozenset(
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
-        members = read_object(
-            body, path, required, frozenset({"sequence", "retry_after", "start_next", "groups"}), lenient=lenient
-        )
+        optional = frozenset({"sequence", "retry_after", "start_next", "groups", "description"})
+        members = read_object(body, path, required, optional, lenient=lenient)
         sequence = members.get("sequence")
         return cls(
             instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
@@ -171,6 +173,7 @@ class Welcome:
             retry_after=read_flag(members.get("retry_after", False), f"{path}.retry_after"),
             start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
             groups=read_flag(members.get("groups", False), f"{path}.groups"),
+            description=read_flag(members.get("description", False), f"{path}.description"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -192,6 +195,63 @@ class Welcome:
             body["start_next"] = True
         if self.groups:
             body["groups"] = True
+        if self.description:
+            body["description"] = True
+        return body
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NamedQueue:
+    """One of the queues into which an application divides its tasks, such as Celery's, and the tasks in it."""
+
+    name: str
+    capabilities: tuple[Capability, ...]
+
+    @classmethod
+    def parse(cls, body: object, path: str) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+        members = read_object(body, path, frozenset({"name", "capabilities"}))
+        where = f"{path}.capabilities"
+        return cls(
+            name=read_text(members["name"], f"{path}.name", most=TEXT_NAME_MAX),
+            capabilities=read_list(members["capabilities"], where, Capability.parse, most=CAPABILITIES_MAX),
+        )
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire."""
+        return {"name": self.name, "capabilities": [one.to_body() for one in self.capabilities]}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Description:
+    """What people know a worker by.
+
+    `queue_names` has all of the application's. The worker serves those that have a capability of its hello.
+    """
+
+    name: str
+    host: str
+    pid: int
+    queue_names: tuple[NamedQueue, ...] = ()
+
+    @classmethod
+    def parse(cls, body: object, path: str) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+        members = read_object(body, path, frozenset({"name", "host", "pid"}), frozenset({"queue_names"}))
+        where = f"{path}.queue_names"
+        queues = read_list(members.get("queue_names", []), where, NamedQueue.parse, least=0, most=CAPABILITIES_MAX)
+        return cls(
+            name=read_text(members["name"], f"{path}.name", most=TEXT_NAME_MAX),
+            host=read_text(members["host"], f"{path}.host", least=0, most=TEXT_NAME_MAX),
+            pid=as_int(members["pid"], f"{path}.pid", 0, PID_MAX),
+            queue_names=queues,
+        )
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire."""
+        body: dict[str, Any] = {"name": self.name, "host": self.host, "pid": self.pid}
+        if self.queue_names:
+            body["queue_names"] = [one.to_body() for one in self.queue_names]
         return body
 
 
@@ -203,28 +263,38 @@ class Capacity:
     tasks again, and cannot be undone. These members are required, so that a missing one cannot be mistaken for zero.
 
     `groups` has a number for each capability of the hello. Those with the same number are a group, and the groups take
-    turns. It is here, and not in the hello, because only the welcome tells whether the node accepts it.
+    turns. It is here, and not in the hello, because only the welcome tells whether the node accepts it. The same holds
+    for `description`.
     """
 
     sequence: int
     capacity: int
     drain: bool
     groups: tuple[int, ...] = ()
+    description: Description | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         members = read_object(
-            body, path, frozenset({"sequence", "capacity", "drain"}), frozenset({"groups"}), lenient=lenient
+            body,
+            path,
+            frozenset({"sequence", "capacity", "drain"}),
+            frozenset({"groups", "description"}),
+            lenient=lenient,
         )
         groups: tuple[int, ...] = ()
         if "groups" in members:
             groups = read_list(members["groups"], f"{path}.groups", _read_group, most=CAPABILITIES_MAX)
+        description = None
+        if "description" in members:
+            description = Description.parse(members["description"], f"{path}.description")
         return cls(
             sequence=parse_counter(members["sequence"], f"{path}.sequence"),
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             drain=read_flag(members["drain"], f"{path}.drain"),
             groups=groups,
+            description=description,
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -232,6 +302,8 @@ class Capacity:
         body: dict[str, Any] = {"sequence": str(self.sequence), "capacity": self.capacity, "drain": self.drain}
         if self.groups:
             body["groups"] = list(self.groups)
+        if self.description is not None:
+            body["description"] = self.description.to_body()
         return body
 
 

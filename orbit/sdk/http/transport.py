@@ -19,6 +19,7 @@ import msgspec
 
 from orbit.network.failure import Problem, explain
 from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.http import on_behalf
 from orbit.protocol.http.tasks import to_json
 from orbit.protocol.json import strict
 from orbit.protocol.json.enums import decode_response
@@ -92,7 +93,9 @@ def _connection(tls: ssl.SSLContext | None) -> Transport:
 class HTTP:
     """A pool of connections to one platform. Create it in the event loop that uses it."""
 
-    def __init__(self, access: Access, *, limits: Limits, transport: Transport | None = None) -> None:
+    def __init__(
+        self, access: Access, *, limits: Limits, transport: Transport | None = None, on_behalf_of: str | None = None
+    ) -> None:
         self._limits = limits
         self._access = access
         self._base_url = access.endpoint.base_url
@@ -101,6 +104,8 @@ class HTTP:
         self._headers = httpx.Headers(
             {"Accept": "application/json", "Accept-Encoding": "identity", "User-Agent": USER_AGENT}
         )
+        if on_behalf_of:
+            self._headers[on_behalf.HEADER] = on_behalf.header_of(on_behalf_of)
         self._times = httpx.Timeout(
             connect=limits.handshake_s, read=limits.control_s, write=limits.control_s, pool=limits.control_s
         ).as_dict()

@@ -17,6 +17,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt
+from orbit.protocol.worker.frames import Description
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError, WorkerDisconnected, WorkerError, WorkerProtocolError
 from orbit.sdk.runner.health import Vitals
@@ -104,10 +105,12 @@ class Link:
         vitals: Vitals,
         has_new_token: Callable[[], bool],
         groups: tuple[int, ...] = (),
+        description: Description | None = None,
     ) -> None:
         """`changes` belongs to the holder. After each change, the link reads its capacity and attempts again."""
         self._dial = dial
         self._groups = groups
+        self._description = description
         self._has_new_token = has_new_token
         self._holder = holder
         self._limits = limits
@@ -321,10 +324,12 @@ class Link:
 
     async def _announce(self, connection: WorkerConnection, sequence: int, now: tuple[int, bool]) -> None:
         message_id, failures = new_id(), 0
-        groups = self._groups if sequence == 1 else ()
+        groups, description = (self._groups, self._description) if sequence == 1 else ((), None)
         while True:
             try:
-                await connection.capacity(message_id, sequence=sequence, capacity=now[0], drain=now[1], groups=groups)
+                await connection.capacity(
+                    message_id, sequence=sequence, capacity=now[0], drain=now[1], groups=groups, description=description
+                )
             except WorkerError as error:
                 # If the platform cannot reach its database, the session and the running handlers continue.
                 if after(Asked.RENEW, error) is not Then.UNSURE:

@@ -10,7 +10,7 @@ from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.sdk.errors import InvalidConfiguration
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Sequence
+    from collections.abc import Callable, Hashable, Mapping, Sequence
 
     from orbit.protocol.limits import Limits
     from orbit.protocol.worker.frames import Capability
@@ -30,6 +30,10 @@ class Registry:
         """Which of the handlers this process takes tasks for."""
         self.group_of: Callable[[Capability], Hashable] = lambda _: None
         """The group of a handler. The tasks of different groups take turns."""
+        self.name: str | None = None
+        """What people call this worker, such as Celery's node name."""
+        self.queue_names: Callable[[], Mapping[Capability, str]] = dict
+        """The application's queue name for each handler that has one, whether it is wanted or not."""
         self.set_concurrency(concurrency)
         self.processes = False
         self.max_tasks_per_child: int | None = None

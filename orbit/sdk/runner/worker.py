@@ -16,6 +16,7 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.attempts import Attempts
 from orbit.sdk.runner.counts import RunnerCounts
+from orbit.sdk.runner.description import describe
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.health import Vitals
 from orbit.sdk.runner.lag import LagWatch
@@ -144,6 +145,7 @@ class Worker:
             vitals=self.vitals,
             has_new_token=client.has_new_token,
             groups=registry.groups(registration.capabilities),
+            description=describe(registry.name, registry.queue_names(), limits),
         )
         attempts.use(link, client.cancel_task, registry.gate)
         separate_children()

@@ -28,6 +28,7 @@ from orbit.protocol.worker.frames import (
     VOCABULARY,
     Capability,
     Capacity,
+    Description,
     Hello,
     Welcome,
 )
@@ -178,7 +179,14 @@ class WorkerConnection:
         await asyncio.wait([self._reader])
 
     async def capacity(
-        self, message_id: str, *, sequence: int, capacity: int, drain: bool, groups: Iterable[int] = ()
+        self,
+        message_id: str,
+        *,
+        sequence: int,
+        capacity: int,
+        drain: bool,
+        groups: Iterable[int] = (),
+        description: Description | None = None,
     ) -> Welcome:
         """Announce the maximum number of tasks that this worker holds, and renew the session for 45 seconds.
 
@@ -187,10 +195,12 @@ class WorkerConnection:
         keeps those that it has. `drain` cannot be undone, not even on a new connection (STATE_CONFLICT).
 
         With sequence 1, `groups` can have a number for each of the registration's capabilities. These groups then take
-        turns. They are left out for an older node, which has one order for all tasks.
+        turns. They are left out for an older node, which has one order for all tasks. So is `description`, which is
+        only for the SDK itself.
         """
         groups = tuple(groups) if self.welcome.groups else ()
-        body = Capacity(sequence=sequence, capacity=capacity, drain=drain, groups=groups)
+        description = description if self.welcome.description else None
+        body = Capacity(sequence=sequence, capacity=capacity, drain=drain, groups=groups, description=description)
         welcome: Welcome = await self._ask("worker.capacity", body, message_id)
         return welcome
 

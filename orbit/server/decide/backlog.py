@@ -148,14 +148,18 @@ class Shortlist:
 
 
 class Backlog:
-    """Shared by the sessions of one node that have the same queue, capabilities and groups.
+    """Shared by the sessions of one node that have the same queue, capabilities, groups and paused kinds.
 
-    Times are the caller's.
+    A search only asks for `capabilities`, which leaves out the `paused` ones. Times are the caller's.
     """
 
-    def __init__(self, capabilities: Iterable[Capability], groups: Sequence[int] = ()) -> None:
-        self.capabilities = {(one.handler, one.handler_version, one.payload_version): one for one in capabilities}
-        self.groups = dict(zip(self.capabilities, groups or [0] * len(self.capabilities), strict=True))
+    def __init__(
+        self, capabilities: Iterable[Capability], groups: Sequence[int] = (), paused: frozenset[Kind] = frozenset()
+    ) -> None:
+        declared = {(one.handler, one.handler_version, one.payload_version): one for one in capabilities}
+        self.paused = paused.intersection(declared)
+        self.capabilities = {kind: one for kind, one in declared.items() if kind not in paused}
+        self.groups = dict(zip(declared, groups or [0] * len(declared), strict=True))
         self.turns = Turns()
         self.shortlist = Shortlist()
         self.plan = plan_of(self.capabilities, (), ())

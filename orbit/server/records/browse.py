@@ -26,6 +26,7 @@ from orbit.server.records.tables import (
     schedules,
     subscriptions,
     tasks,
+    worker_instances,
 )
 
 ATTEMPTS_MOST: Final = 50
@@ -110,7 +111,8 @@ SCHEDULES: Final = Statement(
 
 QUEUE: Final = Statement(
     f"""
-    SELECT {_QUEUE}, q.paused, q.concurrency_limit, q.start_limit, q.start_window_ms, q.retention_days
+    SELECT {_QUEUE}, q.paused, q.concurrency_limit, q.start_limit, q.start_window_ms, q.retention_days,
+        q.paused_names
     FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id) WHERE q.queue_id = %s
     """,
     ("id",),
@@ -136,15 +138,15 @@ ATTEMPTS: Final = Statement(
     f"""
     SELECT epoch, state, instance_id, leased_at, lease_until, started_at, ended_at, outcome, decision,
         next_available_at, (SELECT COUNT(*) FROM {evidence} AS e WHERE e.attempt_id = {attempts}.attempt_id),
-        error_code
+        error_code, (SELECT name FROM {worker_instances} AS w WHERE w.instance_id = {attempts}.instance_id)
     FROM {attempts} WHERE task_id = %s ORDER BY epoch DESC LIMIT {ATTEMPTS_MOST}
     """,
     ("id",),
 )
-"""The last attempts of a task, newest first, each with the number of reports that came too late."""
+"""The last attempts of a task, newest first, each with the number of reports that came too late, and its worker."""
 
 CHANGES: Final = Statement(
-    f"SELECT at, action, actor FROM {audit} WHERE object_id = %s ORDER BY audit_no DESC LIMIT 20", ("id",)
+    f"SELECT at, action, actor, details FROM {audit} WHERE object_id = %s ORDER BY audit_no DESC LIMIT 20", ("id",)
 )
 """What people and nodes have changed about an object."""
 

@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
+from orbit.server.decide import queue_names
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.causes import TO_REVIEW
 from orbit.server.records.hints import no_skip_scan
+from orbit.server.records.queues import KINDS_BY_NAME
 from orbit.server.records.subscriptions import RECEIVER
 from orbit.server.records.tables import (
     applications,
@@ -28,7 +30,10 @@ from orbit.server.records.tables import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from orbit.mysql.transaction import Transaction
+    from orbit.server.decide.backlog import Kind
 
 MOST: Final = 10_000
 KEYED: Final = 1_000
@@ -75,7 +80,7 @@ def _deliveries(name: str, phase: Phase) -> str:
 
 TASKS: Final = Statement(
     f"""
-    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, {_age("waiting.oldest")},
+    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, q.paused_names, {_age("waiting.oldest")},
         waiting.number, leased.number, running.number, review.number
     FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id)
         {_tasks("waiting", TaskState.WAITING)}
@@ -85,8 +90,8 @@ TASKS: Final = Statement(
     LIMIT {QUEUES}
     """
 )
-"""For each queue: its id and name, whether it is paused, the age of its oldest waiting task in seconds or NULL, and the
-number of its tasks in each of TASK_STATES."""
+"""For each queue: its id and name, whether it is paused, its paused names, the age of its oldest waiting task in
+seconds or NULL, and the number of its tasks in each of TASK_STATES."""
 
 _CAPABILITY: Final = "handler, handler_version, payload_version"
 _ABLE: Final = f"(queue_id, {_CAPABILITY}) = (c.queue_id, c.handler, c.handler_version, c.payload_version)"
@@ -94,7 +99,7 @@ OLDEST: Final = Statement(
     f"""
     WITH c AS (
         SELECT DISTINCT queue_id, state, {_CAPABILITY} FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-        WHERE queue_id = %s AND state = 'WAITING'
+        WHERE queue_id = %s AND state = 'WAITING' AND CONCAT_WS(' ', {_CAPABILITY}) NOT IN (%s)
     )
     SELECT {_LIMITED} {_age("MIN(available_at)")} FROM (
         SELECT head.available_at
@@ -109,10 +114,10 @@ OLDEST: Final = Statement(
         ) AS keyed STRAIGHT_JOIN {tasks} AS t ON t.task_id = keyed.task_id AND keyed.key_turn <> '~'
     ) AS found
     """,
-    ("queue_id",),
+    ("queue_id", "left_out"),
 )
-"""The age for a queue with more waiting tasks than TASKS reads. Delayed tasks come last in both parts, so they hide no
-others. It is exact unless a capability has more than KEYED tasks with a key that could start."""
+"""The age for a queue with paused names, or with more waiting tasks than TASKS reads. Delayed tasks come last in both
+parts, so they hide no others. It is exact unless a capability has more than KEYED tasks with a key that could start."""
 
 DELIVERIES: Final = Statement(
     f"""
@@ -163,6 +168,7 @@ SCHEDULES: Final = Statement(
 class QueueDepth(NamedTuple):
     """What waits in a queue. `name` is NAMESPACE/ENVIRONMENT/QUEUE, and `waiting_s` the age of its oldest task.
 
+    The tasks of a paused queue name are meant to wait, so they are counted, but have no part in the age.
     `to_review` counts the tasks in NEEDS_REVIEW that no retry has replaced.
     """
 
@@ -205,11 +211,14 @@ class Depths(NamedTuple):
 async def read_depths(tx: Transaction) -> Depths:
     """Read what waits. Raises the errors of `Transaction.fetch`."""
     queues = []
-    for queue_id, name, paused, age, *numbers in await tx.fetch(TASKS):
+    for queue_id, name, paused, paused_names, age, *numbers in await tx.fetch(TASKS):
         tasks, waiting_s = dict(zip(TASK_STATES, numbers, strict=True)), age or 0
-        if tasks[TaskState.WAITING] == MOST:
-            ((oldest,),) = await tx.fetch(OLDEST, {"queue_id": queue_id})
-            waiting_s = max(waiting_s, oldest or 0)
+        if paused_names and tasks[TaskState.WAITING]:
+            ((known,),) = await tx.fetch(KINDS_BY_NAME, {"queue_id": queue_id})
+            held_back = queue_names.held_back(queue_names.stored(known), queue_names.paused_in(paused_names))
+            waiting_s = await _oldest(tx, queue_id, held_back)
+        elif tasks[TaskState.WAITING] == MOST:
+            waiting_s = max(waiting_s, await _oldest(tx, queue_id, ()))
         queues.append(QueueDepth(queue_id, name, bool(paused), float(waiting_s), tasks))
     if queue_ids := [one.queue_id for one in queues if one.tasks[TaskState.NEEDS_REVIEW]]:
         to_review = {one: int(number) for one, number in await tx.fetch(TO_REVIEW, {"queue_ids": queue_ids})}
@@ -232,3 +241,9 @@ async def read_depths(tx: Transaction) -> Depths:
     ((overdue_s,),) = await tx.fetch(OVERDUE)
     ((failing, late_s),) = await tx.fetch(SCHEDULES)
     return Depths(queues, subscriptions, float(overdue_s), failing, float(late_s))
+
+
+async def _oldest(tx: Transaction, queue_id: str, left_out: Iterable[Kind]) -> float:
+    names = sorted(map(" ".join, left_out)) or [""]  # an IN list must not be empty
+    ((age,),) = await tx.fetch(OLDEST, {"queue_id": queue_id, "left_out": names})
+    return float(age or 0)

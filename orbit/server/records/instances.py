@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Table, and_, bindparam, func, insert, literal_column, or_, select, update
 
@@ -47,6 +47,12 @@ ANNOUNCE: Final = compile_statement(
         updated_at=bindparam("now"),
     )
 )
+DESCRIBE: Final = compile_statement(
+    update(worker_instances)
+    .where(_I.instance_id == bindparam("the_instance_id"))
+    .values({name: bindparam(name) for name in _DESCRIPTION})
+)
+NAME: Final = compile_statement(select(_I.name).where(_I.instance_id == bindparam("instance_id")))
 
 
 _HELD: Final = (
@@ -65,7 +71,7 @@ _TO_END: Final = (
 )
 
 
-def _joined(table: Table, key: str, value: ColumnElement[bool]) -> ColumnElement[bool]:
+def _joined(table: Table, key: str, value: ColumnElement[Any]) -> ColumnElement[Any]:
     """Read the instance's row of another table in a subquery, which a lock on the instance leaves free."""
     return select(value).where(table.c[key] == _I[key]).correlate(worker_instances).scalar_subquery()
 
@@ -83,6 +89,7 @@ _SITUATION: Final = (
         _I.drain,
         _HELD,
         _joined(queues, "queue_id", or_(queues.c.concurrency_limit.is_not(None), queues.c.start_limit.is_not(None))),
+        _joined(queues, "queue_id", queues.c.paused_names),
     )
     .with_hint(worker_instances, "FORCE INDEX (PRIMARY)", "mysql")
     .where(_I.instance_id.in_(bindparam("instance_ids", expanding=True)))

@@ -27,6 +27,8 @@ def _set(**values: object) -> Statement:
 
 
 SET_PAUSED: Final = _set(**bound(queues, "paused"))
+SET_PAUSED_NAMES: Final = _set(**bound(queues, "paused_names"))
+SET_KINDS_BY_NAME: Final = _set(**bound(queues, "kinds_by_name"))
 SET_LIMITS: Final = _set(**bound(queues, "concurrency_limit", "start_limit", "start_window_ms"))
 SET_RETENTION: Final = _set(**bound(queues, "retention_days"))
 COUNT_SUBSCRIPTION: Final = _set(subscriptions=queues.c.subscriptions + 1)

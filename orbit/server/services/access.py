@@ -28,13 +28,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """An authenticated credential."""
+    """An authenticated credential. `on_behalf_of` is the person for whom it claims to act, for the audit alone."""
 
     credential_id: str
     application_id: str
     namespace_id: str
     queue_id: str
     permissions: frozenset[str]
+    on_behalf_of: str | None = None
 
 
 _SUCCESSORS_MAX: Final = 16

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from orbit.protocol.json import strict
@@ -17,20 +18,21 @@ async def note(
     caller: Caller,
     action: str,
     object_id: str,
-    details: strict.Value,
+    details: Mapping[str, strict.Value],
     *,
     evidence: str | None = None,
 ) -> None:
-    """Record that the caller did `action`.
+    """Record that the caller did `action`, and for which person if it has named one.
 
     `details` must not contain a payload, result or secret. `evidence` is the canonical text of a person's evidence.
     """
+    person = {} if caller.on_behalf_of is None else {"by": caller.on_behalf_of}
     await _note(
         tx,
         actor=caller.credential_id,
         action=action,
         object_id=object_id,
-        details=details,
+        details={**details, **person},
         evidence=evidence,
         namespace_id=caller.namespace_id,
         queue_id=caller.queue_id,

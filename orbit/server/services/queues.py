@@ -1,7 +1,8 @@
 """Show, pause, resume and limit queues. The changes of an operator are recorded in the audit, in the same transaction.
 
-While a queue is paused, workers get no new tasks from it, but can start and finish those that they have. A limit is
-valid from its COMMIT on. If it is lowered, attempts above it continue.
+While a queue is paused, workers get no new tasks from it, but can start and finish those that they have. The same holds
+for the tasks of a paused queue name (`decide.queue_names`). A limit is valid from its COMMIT on. If it is lowered,
+attempts above it continue.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from msgspec import UNSET
 from msgspec.structs import asdict
 
 from orbit.mysql.statement import Statement
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import Queue, QueueLimits, QueuePage
+from orbit.server.decide import queue_names
 from orbit.server.records import queues as sql
 from orbit.server.services import audit
 from orbit.server.services.access import check_queue, not_found
@@ -57,6 +59,34 @@ async def set_paused(platform: Platform, caller: Caller, queue_id: str, *, pause
     return await _perform(platform, caller, queue_id, act)
 
 
+async def set_name_paused(platform: Platform, caller: Caller, queue_id: str, name: str, *, paused: bool) -> Queue:
+    """Pause or resume one of the application's queue names. Like `set_paused`.
+
+    A pause also raises ApiError NOT_FOUND for a name that no worker has described, because it would stop nothing.
+    """
+    await check_queue(platform.pool, caller, queue_id, platform.limits)
+
+    async def work(tx: Transaction) -> Queue:
+        await tx.fetch_one(sql.LOCK, {"queue_id": queue_id})
+        before = await _read(tx, queue_id)
+        names = set(before.paused_names or ())
+        if paused == (name in names):
+            return before
+        ((known,),) = await tx.fetch(sql.KINDS_BY_NAME, {"queue_id": queue_id})
+        if paused and name not in queue_names.stored(known):
+            raise ApiError(ErrorCode.NOT_FOUND, "no worker has described a queue with this name")
+        names = names | {name} if paused else names - {name}
+        text = json.dumps(sorted(names)) if names else None
+        await tx.execute(sql.SET_PAUSED_NAMES, {"id": queue_id, "paused_names": text})
+        action = "queue.pause" if paused else "queue.resume"
+        await audit.note(tx, caller, action, queue_id, {"paused": paused, "queue_name": name})
+        return await _read(tx, queue_id)
+
+    queue = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    platform.wake.notify(queue_key(queue_id))
+    return queue
+
+
 async def set_limits(platform: Platform, caller: Caller, queue_id: str, limits: QueueLimits) -> Queue:
     """Replace all limits of a queue. Like `set_paused`, but also raises InvalidValue for an incomplete start limit."""
     if (limits.start_limit is UNSET) != (limits.start_window_ms is UNSET):
@@ -86,4 +116,4 @@ async def _read(tx: Transaction, queue_id: str) -> Queue:
     rows = named(sql.COLUMNS, await tx.fetch(sql.READ, {"queue_id": queue_id}))
     if not rows:
         raise not_found("queue")
-    return shown(Queue, rows[0], paused_names=json.loads(rows[0]["paused_names"] or "[]") or UNSET)
+    return shown(Queue, rows[0], paused_names=queue_names.paused_in(rows[0]["paused_names"]) or UNSET)

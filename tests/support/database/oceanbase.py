@@ -35,6 +35,7 @@ CHOSEN = {
     f"{_SERVER}/services/workers/test_commands.py": "test",
     f"{_SERVER}/services/workers/test_expiry.py": "test",
     f"{_SERVER}/services/workers/test_groups.py": "not few_statements",
+    f"{_SERVER}/services/workers/test_queue_names.py": "not cost_the_list and not adds_no_reads",
     f"{_SERVER}/services/workers/test_search.py": "not their_indexes",
     f"{_SERVER}/services/events/test_delays.py": "test",
     f"{_SERVER}/services/events/test_deliveries.py": "not eight_statements",

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.server.decide.backlog import Candidate, in_order
+from orbit.server.decide.backlog import Candidate, Kind, in_order
 from orbit.server.records import claims as claim_sql
 from orbit.server.services.workers.search import Search
 
@@ -31,12 +31,14 @@ PAGES: Final = 8
 class Candidates:
     """Tasks in order. `whole` is true if all tasks were searched, so only `count` limits the result.
 
-    `remembered` is true if they are from an earlier search, so a new one may find others.
+    `remembered` is true if they are from an earlier search, so a new one may find others. The search has left out the
+    kinds that were `paused`.
     """
 
     task_ids: Sequence[str]
     whole: bool = True
     remembered: bool = False
+    paused: frozenset[Kind] = frozenset()
 
 
 async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer], wanted: int) -> Candidates | None:
@@ -44,7 +46,7 @@ async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer
     found = await search.finish(tx, answers, wanted)
     if found.keyed:
         return None
-    return Candidates([one.task_id for one in found.tasks], remembered=found.remembered)
+    return Candidates([one.task_id for one in found.tasks], remembered=found.remembered, paused=search.paused)
 
 
 async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:
@@ -77,7 +79,7 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
             walk.after.clear()
         if task_ids or whole:
             walk.laps.clear()
-        return Candidates(task_ids, whole, remembered)
+        return Candidates(task_ids, whole, remembered, search.paused)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 

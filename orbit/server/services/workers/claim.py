@@ -66,6 +66,8 @@ async def _alone(platform: Platform, session: Session, known: Situation) -> Clai
         situation = situation_of(platform, session, locked.rows)
         if situation is None:
             raise instances.fenced()
+        if found.paused != session.backlog.paused:
+            return Claimed(then=Next.AT_ONCE)
         (claimed,) = await claim_step.assign(platform, tx, ledger, [claim_step.Claim(session, situation, found)])
         return claimed
 

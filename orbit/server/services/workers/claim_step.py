@@ -95,7 +95,7 @@ class Inquiry:
         started: Collection[str] = (),
         ended: Collection[str] = (),
     ) -> list[Claim]:
-        """Return the claims that can share a transaction: they need no further locks.
+        """Return the claims that can share a transaction: they need no further locks, and no other search.
 
         The transaction has `started` and `ended` these attempts.
         """
@@ -107,6 +107,7 @@ class Inquiry:
                 for one in self._alike[backlog]
                 if (situation := situation_of(self._platform, one, answers[0].rows)) is not None
                 and not situation.limited
+                and one.backlog.paused == search.paused
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
             wanted = sum(min(situation.room, batch) for _, situation in sessions)
@@ -175,7 +176,9 @@ async def hand_off(
     task: TaskRow,
 ) -> None:
     """Assign a task that this transaction creates, if a claim would get it and no older one. Else notify the queue."""
-    next_one = any(one.situation.room and not one.found.task_ids for one in claims)
+    next_one = any(
+        one.situation.room and not one.found.task_ids and _kind(task) not in one.found.paused for one in claims
+    )
     in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
     if next_one and in_time and waiter.available:
         # The lease of a new task sends no statement, so the session is still available after it.
@@ -193,7 +196,7 @@ def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[
         now = asyncio.get_running_loop().time()
         for backlog in platform.backlogs.get(queue_id, {}).values():
             for kind, priority in lines:
-                if kind in backlog.groups:
+                if kind in backlog.capabilities:
                     backlog.shortlist.accepted(backlog.groups[kind], priority, now)
 
     if lines:

@@ -11,6 +11,7 @@ cannot be undone. It only stops new assignments.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -19,15 +20,18 @@ from typing import TYPE_CHECKING, cast
 from orbit.mysql.errors import DuplicateKey
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
-from orbit.protocol.worker.frames import Capability, Capacity, Hello, Welcome
+from orbit.protocol.worker.frames import Capability, Capacity, Description, Hello, Welcome
+from orbit.server.decide import queue_names
 from orbit.server.decide.backlog import Backlog
 from orbit.server.records import instances as sql
+from orbit.server.records import queues as queue_sql
 from orbit.server.services.access import Caller, check_queue, succeeds
 from orbit.server.wake import instance_key
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.json.values import Secret
+    from orbit.server.decide.backlog import Kind
     from orbit.server.platform import Platform
 
 
@@ -50,7 +54,11 @@ class KeyWalk:
 
 @dataclass(slots=True, kw_only=True)
 class Session:
-    """One session of an instance, for one connection. Only `backlog` is ever replaced, by the first capacity."""
+    """One session of an instance, for one connection.
+
+    The first capacity sets `groups` and `kinds_by_name`. `paused_names` is the queue's column as it was last read, and
+    `backlog` is replaced when one of these three changes.
+    """
 
     instance_id: str
     revision: int
@@ -62,6 +70,9 @@ class Session:
     secret: Secret = field(repr=False)
     backlog: Backlog = field(repr=False, compare=False)
     key_walk: KeyWalk = field(default_factory=KeyWalk, compare=False)
+    groups: tuple[int, ...] = field(default=(), compare=False)
+    kinds_by_name: queue_names.KindsByName = field(default_factory=dict, repr=False, compare=False)
+    paused_names: str | None = field(default=None, compare=False)
 
     def lease_secret(self, attempt_id: str) -> Secret:
         """Calculate the secret of an attempt. The database only has its digest, so this is done again in each
@@ -121,7 +132,7 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
     """Set the instance's capacity, and renew its session. Safe to repeat and to cancel.
 
     Raises ApiError: SESSION_FENCED, STATE_CONFLICT if a drain is undone, and INVALID_ARGUMENT for more than in the
-    hello or for wrong groups. Also raises the errors of `LanePool.run`.
+    hello, wrong groups or a late description. Also raises the errors of `LanePool.run`.
     """
 
     async def work(tx: Transaction) -> datetime:
@@ -142,6 +153,8 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
                 "now": now,
             },
         )
+        if capacity.description is not None:
+            await _describe(tx, session, capacity.description)
         return now
 
     if capacity.capacity > session.capacity_max:
@@ -150,7 +163,15 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
         if capacity.sequence != 1 or len(capacity.groups) != len(session.capabilities):
             rule = "must have a number for each capability of the hello, and needs the sequence 1"
             raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.groups: {rule}")
-        session.backlog = _shared_backlog(platform, session, capacity.groups)
+        session.groups = capacity.groups
+    if capacity.description is not None:
+        if capacity.sequence != 1:
+            raise ApiError(ErrorCode.INVALID_ARGUMENT, "body.description: needs the sequence 1")
+        session.kinds_by_name = queue_names.described(capacity.description.queue_names)
+        if session.kinds_by_name:
+            await _remember_queue_names(platform, session)
+    if capacity.sequence == 1:
+        _choose_backlog(platform, session)
     now = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
     return _welcome(
         session,
@@ -162,10 +183,66 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
     )
 
 
-def _shared_backlog(platform: Platform, worker: Hello | Session, groups: tuple[int, ...] = ()) -> Backlog:
+def follow_pause(platform: Platform, session: Session, paused_names: str | None) -> None:
+    """Let the session's next searches leave out the tasks of the queue names that are paused now."""
+    if paused_names != session.paused_names:
+        session.paused_names = paused_names
+        _choose_backlog(platform, session)
+
+
+async def _describe(tx: Transaction, session: Session, description: Description) -> None:
+    own = set(session.capabilities)
+    served = sorted({one.name for one in description.queue_names if own.intersection(one.capabilities)})
+    await tx.execute(
+        sql.DESCRIBE,
+        {
+            "the_instance_id": session.instance_id,
+            "name": description.name,
+            "host": description.host,
+            "pid": description.pid,
+            "queue_names": json.dumps(served),
+        },
+    )
+
+
+async def _remember_queue_names(platform: Platform, session: Session) -> None:
+    """Store a new instance's queue names with its queue, where they outlast it. Safe to repeat and to cancel.
+
+    The queue's lock stops all of its tasks for a moment, so it is only taken for a change. It comes before the lock of
+    an instance, so this is a transaction of its own.
+    """
+    queue = {"queue_id": session.queue_id}
+
+    async def has_news(tx: Transaction) -> bool:
+        instance, kinds = await tx.together(
+            (sql.NAME, {"instance_id": session.instance_id}), (queue_sql.KINDS_BY_NAME, queue)
+        )
+        # A worker of the last deploy that only connects again must not overrule a newer one.
+        is_new = any(name is None for (name,) in instance.rows)
+        ((text,),) = kinds.rows
+        return is_new and queue_names.merged(text, session.kinds_by_name) != text
+
+    async def store(tx: Transaction) -> None:
+        await tx.fetch_one(queue_sql.LOCK, queue)
+        ((text,),) = await tx.fetch(queue_sql.KINDS_BY_NAME, queue)
+        merged = queue_names.merged(text, session.kinds_by_name)
+        await tx.execute(queue_sql.SET_KINDS_BY_NAME, {"id": session.queue_id, "kinds_by_name": merged})
+
+    if await platform.pool.read(has_news, budget_s=platform.limits.transaction_s):
+        await platform.pool.run_again(store, budget_s=platform.limits.transaction_s)
+
+
+def _choose_backlog(platform: Platform, session: Session) -> None:
+    paused = queue_names.held_back(session.kinds_by_name, queue_names.paused_in(session.paused_names))
+    session.backlog = _shared_backlog(platform, session, session.groups, paused)
+
+
+def _shared_backlog(
+    platform: Platform, worker: Hello | Session, groups: tuple[int, ...] = (), paused: frozenset[Kind] = frozenset()
+) -> Backlog:
     """Return the backlog that the node has for all workers like this one."""
-    backlog = Backlog(worker.capabilities, groups)
-    alike = frozenset(backlog.groups.items()), worker.concurrency_keys
+    backlog = Backlog(worker.capabilities, groups, paused)
+    alike = frozenset(backlog.groups.items()), backlog.paused, worker.concurrency_keys
     return platform.backlogs[worker.queue_id].setdefault(alike, backlog)
 
 
@@ -249,4 +326,5 @@ def _welcome(
         retry_after=True,
         start_next=True,
         groups=True,
+        description=True,
     )

@@ -46,6 +46,7 @@ class Search:
         self._session = session
         self._count = count
         self._backlog = session.backlog
+        self.paused = session.backlog.paused
         self._begun = asyncio.get_running_loop().time()
         # Other searches can replace the plan while this one waits for the database.
         self._plan = session.backlog.plan
@@ -53,6 +54,8 @@ class Search:
 
     async def finish(self, tx: Transaction, answers: Sequence[Answer], wanted: int) -> Found:
         """Return the shortlist if it has `wanted` tasks. Otherwise, find at least the first `count`."""
+        if not self._backlog.capabilities:  # all are paused
+            return Found([], [])
         if not self.questions:
             if len(tasks := self._remembered()) >= wanted:
                 return Found(tasks, [], remembered=True)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from orbit.protocol.worker.assignment import Cancellation
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.records import instances as sql
-from orbit.server.services.workers.instances import fenced
+from orbit.server.services.workers.instances import fenced, follow_pause
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -83,9 +83,13 @@ async def look(platform: Platform, session: Session, *, after_claims: bool = Fal
 
 
 def situation_of(platform: Platform, session: Session, rows: list[tuple[Any, ...]]) -> Situation | None:
-    """Find a session in the rows of `LOOK` or a lock. None if its row was skipped, or a newer session has begun."""
-    for instance_id, revision, allowed, capacity, drain, attempts, limited, *to_end in rows:
+    """Find a session in the rows of `LOOK` or a lock. None if its row was skipped, or a newer session has begun.
+
+    If queue names were paused or resumed, the session gets another backlog. A claim must then search again.
+    """
+    for instance_id, revision, allowed, capacity, drain, attempts, limited, paused_names, *to_end in rows:
         if (instance_id, revision) == (session.instance_id, session.revision):
+            follow_pause(platform, session, paused_names)
             held = json.loads(attempts or "{}")
             unstarted = frozenset(name for name, state in held.items() if state == AttemptState.LEASED)
             closed, most = bool(drain or not allowed), platform.limits.unstarted

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
+from orbit.protocol.http import on_behalf
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import to_json
 from orbit.protocol.json.values import new_id, parse_id, parse_key, parse_name
@@ -141,9 +142,9 @@ class Endpoint:
     A path has at most one parameter, an id or `name`. If `permission` is None, any credential is enough; otherwise the
     caller also needs those in `also`. A caller with the permission `instead` needs no other.
 
-    If `request` has no members, the body may be missing. A `batch` may be larger than other requests. If its entries
-    are checked one by one, it is read as `entries`, but the document describes `request`. If it is `traced`, it creates
-    a task with the trace context of the request.
+    If `request` has no members, or with `may_lack_body`, the body may be missing. A `batch` may be larger than other
+    requests. If its entries are checked one by one, it is read as `entries`, but the document describes `request`. If
+    it is `traced`, it creates a task with the trace context of the request.
     """
 
     method: str
@@ -157,6 +158,7 @@ class Endpoint:
     response: type[msgspec.Struct]
     request: type[msgspec.Struct] | None = None
     entries: type[msgspec.Struct] | None = None
+    may_lack_body: bool = False
     batch: bool = False
     keyed: bool = False
     creates: bool = False
@@ -186,7 +188,7 @@ class Endpoint:
     @property
     def body_optional(self) -> bool:
         """Whether a missing body means an empty object."""
-        return self.request is not None and not msgspec.structs.fields(self.request)
+        return self.request is not None and (self.may_lack_body or not msgspec.structs.fields(self.request))
 
 
 async def answer(endpoint: Endpoint, request: Request) -> Response:
@@ -223,6 +225,8 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
     platform: Platform = request.app.state.platform
     authenticate = partial(caller_of, request.headers, platform)
     caller = await authenticate()
+    if person := request.headers.get(on_behalf.HEADER):
+        caller = replace(caller, on_behalf_of=on_behalf.person_in(person))
     if endpoint.instead not in caller.permissions:
         for permission in endpoint.permissions:
             require(caller, permission)

@@ -43,6 +43,9 @@ Submit and manage tasks, and subscribe to their events.
 A query parameter that an operation does not list, or the same one twice, is refused with 400. A method that a path does
 not list is refused with 405; the header Allow has those that it supports. HEAD is supported wherever GET is.
 
+Any request can name a person in the header Orbit-On-Behalf-Of, as percent-encoded UTF-8. The audit entries that it
+makes then have the first 255 characters as `by` in their details. Orbit does not check this claim.
+
 The schemas cannot say how large a body, payload, result or evidence may be, how deep it may nest, or that
 retry.max_delay_ms may not be smaller than retry.initial_delay_ms."""
 _REFERENCE: Final = "#/components/schemas/{name}"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from orbit.protocol.errors import ErrorCode
@@ -59,6 +61,12 @@ async def _list_deliveries(call: Call) -> Answer:
     return Answer(page)
 
 
+async def _set_paused(call: Call, *, paused: bool) -> Queue:
+    if call.request.queue_name is UNSET:
+        return await queues.set_paused(call.platform, call.caller, call.id, paused=paused)
+    return await queues.set_name_paused(call.platform, call.caller, call.id, call.request.queue_name, paused=paused)
+
+
 async def _permissions(call: Call) -> Permissions:
     return Permissions(permissions=sorted(call.caller.permissions))
 
@@ -96,20 +104,22 @@ ENDPOINTS: Final = (
         method="POST",
         path="/v1/queues/{queue_id}/pause",
         name="pauseQueue",
-        summary="Give workers no more tasks from this queue. Tasks that they already have go on.",
+        summary="Give workers no more tasks from this queue, or one of its names. Those that they have go on.",
         permission=Permission.QUEUES_MANAGE,
-        handler=lambda call: queues.set_paused(call.platform, call.caller, call.id, paused=True),
+        handler=partial(_set_paused, paused=True),
         request=PauseQueue,
+        may_lack_body=True,
         response=Queue,
     ),
     Endpoint(
         method="POST",
         path="/v1/queues/{queue_id}/resume",
         name="resumeQueue",
-        summary="Give workers tasks from this queue again.",
+        summary="Give workers tasks from this queue, or one of its names, again.",
         permission=Permission.QUEUES_MANAGE,
-        handler=lambda call: queues.set_paused(call.platform, call.caller, call.id, paused=False),
+        handler=partial(_set_paused, paused=False),
         request=ResumeQueue,
+        may_lack_body=True,
         response=Queue,
     ),
     Endpoint(

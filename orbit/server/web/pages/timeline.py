@@ -41,6 +41,7 @@ class Attempt(NamedTuple):
     next_available_at: datetime | None
     late_reports: int
     error_code: str | None = None
+    worker: str | None = None
 
     @property
     def kind(self) -> str:

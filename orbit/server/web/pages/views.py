@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
@@ -21,6 +22,7 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.recent import Recent
+from orbit.server.decide.queue_names import paused_in
 from orbit.server.records import browse, causes, celery, uncommitted
 from orbit.server.records.depths import MOST
 from orbit.server.records.failures import read_failures
@@ -54,7 +56,15 @@ FIGURES_EVERY_S: Final = 10.0
 TASKS: Final = 50
 SCHEDULES: Final = 50
 
-_QUEUE: Final = ("name", "paused", "concurrency_limit", "start_limit", "start_window_ms", "retention_days")
+_QUEUE: Final = (
+    "name",
+    "paused",
+    "concurrency_limit",
+    "start_limit",
+    "start_window_ms",
+    "retention_days",
+    "paused_names",
+)
 _TASK: Final = (
     *("queue_id", "queue", "application", "handler", "handler_version", "state", "version", "attempt_count"),
     *("max_attempts", "recovery_safety", "effect_uncertain", "created_at", "updated_at", "available_at"),
@@ -205,11 +215,13 @@ class Pages:
             last = tasks[-1]
             older = f"id={queue_id}&at={format_time(last['updated_at'])}&before={last['task_id']}"
             older += f"&state={state}" if state else ""
+        queue = await _row(tx, browse.QUEUE, _QUEUE, queue_id)
         return Content(
             "queue.html",
             {
                 "id": queue_id,
-                "queue": await _row(tx, browse.QUEUE, _QUEUE, queue_id),
+                "queue": queue,
+                "paused_names": paused_in(queue["paused_names"]),
                 "state": state,
                 "states": [state.value for state in TaskState],
                 "tasks": tasks,
@@ -273,7 +285,10 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
             "decisions": DECISIONS,
             "readable": readable,
             "deliveries": await tx.fetch(browse.DELIVERIES_OF_TASK, {"id": task_id}),
-            "changes": await tx.fetch(browse.CHANGES, {"id": task_id}),
+            "changes": [
+                (*entry, json.loads(details).get("by"))
+                for *entry, details in await tx.fetch(browse.CHANGES, {"id": task_id})
+            ],
             "documents": await tx.fetch_one(browse.DOCUMENTS, {"id": task_id}) if documents else None,
         },
     )

@@ -77,5 +77,6 @@ async def test_a_late_task_is_found_behind_delayed_ones(node):
         await add_tasks(shop, 1, available_at=f"UTC_TIMESTAMP(6) - INTERVAL {hours} HOUR", **late)
         found = await shop.platform.pool.read(depths.read_depths, budget_s=10)
         assert [one.waiting_s // 3600 for one in found.queues if one.queue_id == queue_id] == [hours]
-        costs.append(sum([(await examined(shop, one, queue_id=queue_id))[1] for one in (depths.TASKS, depths.OLDEST)]))
+        given = {"queue_id": queue_id, "left_out": ["other v1 v1", "z v1 v0"]}
+        costs.append(sum([(await examined(shop, one, **given))[1] for one in (depths.TASKS, depths.OLDEST)]))
     assert costs[1] < costs[0] + 100

@@ -7,12 +7,16 @@ import shlex
 import pytest
 
 from orbit.protocol.json.values import new_id
+from orbit.protocol.worker.frames import Capacity, Description, NamedQueue
+from orbit.sdk import OrbitClient
 from orbit.server.services.sums import add_up
+from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.integration.server.web.pages.test_figures import REVIEW, model, page_of  # noqa: F401
 from tests.integration.server.web.pages.test_views import expire
 from tests.support.database.admin import sql
 from tests.support.platform.history import add_ended
 from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 
 # ruff: noqa: F811 - the imported fixture is an argument
 
@@ -83,3 +87,20 @@ async def test_the_command_for_a_bare_error_code_leaves_out_its_other_causes(nod
     await add_ended(platform_dsn, model, range(1), state=REVIEW, said={})
     (command,) = commands(await page_of(node, platform_dsn))
     assert command[-4:] == ["--cause", "HANDLER_RAISED", "--exact", "--dry-run"]
+
+
+async def test_the_names_of_a_worker_a_person_and_a_paused_queue_stay_text(node, platform_dsn, credentials, api):
+    description = Description(
+        name="<i>w", host="h", pid=1, queue_names=(NamedQueue(name="<i>q", capabilities=(TEXT,)),)
+    )
+    async with (
+        OrbitClient(node.base_url, credentials_of(credentials), on_behalf_of="<i>p") as client,
+        WorkerClient.open(node.base_url, credentials["token"], registration(api.queue_id)) as worker,
+    ):
+        await worker.request("worker.capacity", Capacity(sequence=1, capacity=1, drain=False, description=description))
+        task = await client.submit(TEXT.handler, {})
+        await worker.assignment()
+        await task.cancel()
+        await client.pause_queue(api.queue_id, queue_name="<i>q")
+    pages = [await page_of(node, platform_dsn, f"find?id={one}") for one in (task.task_id, api.queue_id)]
+    assert [re.findall(r"&lt;i&gt;(\w)", page) for page in pages] == [["w", "p"], ["q"]]
