@@ -10,6 +10,7 @@ each of them, so write it with SQLAlchemy.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
@@ -71,6 +72,7 @@ class _OceanBaseDialect(_Dialect):
 DIALECT: Final = _Dialect(paramstyle="format")
 _OCEANBASE: Final = _OceanBaseDialect(paramstyle="format")
 _NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
+_PARAMETER: Final = re.compile(r"\$(\w+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +123,11 @@ class Written:
         if parameters:
             raise TypeError("the statement already has its values")
         return self.write().encode()
+
+
+def with_names(text: str) -> Statement:
+    """Return a statement whose parameters are written as `$name`."""
+    return Statement(_PARAMETER.sub("%s", text), tuple(_PARAMETER.findall(text)))
 
 
 def compile_statement(executable: Executable) -> Statement:

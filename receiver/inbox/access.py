@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted, StatementFailed
-from orbit.mysql.statement import Parameter, Statement
+from orbit.mysql.statement import Parameter, Statement, with_names
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -19,14 +19,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_PARAMETER: Final = re.compile(r"\$(\w+)")
 _DRIVERS_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
 def sql(text: str) -> Statement:
     """Return a statement whose parameters are written as `$name`. `$scope` selects the rows of one receiver."""
-    text = text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id")
-    return Statement(_PARAMETER.sub("%s", text), tuple(_PARAMETER.findall(text)))
+    return with_names(text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id"))
 
 
 def named(text: str) -> Statement:

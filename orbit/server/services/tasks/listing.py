@@ -41,7 +41,8 @@ def parse_cursor(text: str) -> tuple[datetime, str]:
     return _EPOCH + int(text[:16], 16) * _MICROSECOND, text[16:]
 
 
-def _cursor(at: datetime, task_id: str) -> str:
+def cursor_of(at: datetime, task_id: str) -> str:
+    """Write the position that `parse_cursor` reads."""
     return f"{(at - _EPOCH) // _MICROSECOND:016x}{task_id}"
 
 
@@ -75,7 +76,7 @@ async def list_tasks(
     async def work(tx: Transaction) -> TaskPage:
         owner = {"queue_id": caller.queue_id, "application_id": caller.application_id}
         found = await tx.fetch(statement, {**owner, **wanted, "at": at, "task_id": task_id, "page": limit + 1})
-        rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: _cursor(row[order], row["task_id"]))
+        rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: cursor_of(row[order], row["task_id"]))
         return TaskPage(tasks=await summaries(tx, rows), next=more)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)

@@ -12,6 +12,7 @@ from orbit.protocol.http.celery import CeleryHistory
 from orbit.protocol.http.due import DueTasks
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permission
+from orbit.protocol.http.search import FoundTasks, SearchTasks, TaskFigures
 from orbit.protocol.http.tasks import (
     CancelTask,
     ResolveTask,
@@ -26,7 +27,7 @@ from orbit.protocol.json.values import parse_counter, parse_key, parse_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
-from orbit.server.services.tasks import cancel, celery, history, listing, read, recovery, submit
+from orbit.server.services.tasks import cancel, celery, history, listing, read, recovery, search, submit
 from orbit.server.web.http.batch import BATCH
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, paging, place
@@ -149,6 +150,27 @@ TASKS: Final = (
         permission=Permission.WORKERS_CONSUME,
         handler=lambda call: listing.count_due(call.platform, call.caller),
         response=DueTasks,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/task-search",
+        name="searchTasks",
+        summary="List the last runs of the application's tasks, the newest first, with their calls and deliveries.",
+        permission=Permission.TASKS_READ,
+        also=(Permission.EVENTS_READ,),
+        handler=lambda call: search.search(call.platform, call.caller, call.request),
+        request=SearchTasks,
+        response=FoundTasks,
+        errors=frozenset({ErrorCode.NOT_FOUND}),
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/task-figures",
+        name="getTaskFigures",
+        summary="Count the queue's tasks that have not ended by kind, and those of the last hour and day by period.",
+        permission=Permission.WORKERS_CONSUME,
+        handler=lambda call: search.get_figures(call.platform, call.caller),
+        response=TaskFigures,
     ),
     *BATCH,
     Endpoint(

@@ -98,6 +98,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listTaskCauses": Asked(),
     "getCeleryHistory": Asked(query="?id=order-17"),
     "countDueTasks": Asked(),
+    "searchTasks": Asked(body=lambda ids: {"subscription_id": ids.subscription_id}),
+    "getTaskFigures": Asked(),
     "listQueues": Asked(),
     "listWorkers": Asked(),
     "pauseQueue": Asked(),
@@ -134,6 +136,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
 LISTS: Final = {
     "getCeleryHistory",
     "countDueTasks",
+    "getTaskFigures",
     "getPermissions",
     "listTaskCauses",
     "listTasks",

@@ -35,6 +35,8 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("GET", "/v1/task-causes"),
         ("GET", "/v1/celery-history"),
         ("GET", "/v1/due-tasks"),
+        ("POST", "/v1/task-search"),
+        ("GET", "/v1/task-figures"),
         ("GET", "/v1/workers"),
         ("GET", "/v1/schedules"),
         *((method, "/v1/schedules/{name}") for method in ("PUT", "GET", "DELETE")),
