@@ -3,12 +3,14 @@
 cli/                the command `receiver`: options and help texts
 service, testing    the receiver as a library, and the tests of handlers
 commands/           what each command does
+dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 consume/            takes deliveries from Orbit, and acknowledges or releases them
-observe/            metrics, problems and the page
+observe/            metrics, problems, the state of each task, and the page of the machinery
 repair/             reprocess, verify and prune
 restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
+explanations        what to tell a person about an error of the database or of Orbit
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
 flows/              what commits with a result: the end of a Celery task, and the tasks that have waited for it

@@ -10,7 +10,8 @@ class Problem:
     """One problem. `urgent` ones stop the work, or need a person.
 
     `command` is for a terminal. `link` is a page with details. `section` is a heading in docs/operations.md.
-    `source` is the part that has the problem.
+    `source` is the part that has the problem. If it is only about some tasks, `tasks` says which sort they are of, so
+    that a page with a list of these can leave it out.
     """
 
     title: str
@@ -21,6 +22,7 @@ class Problem:
     link: str | None = None
     link_text: str = "Show the list"
     source: str = ""
+    tasks: str | None = None
 
     @property
     def todo(self) -> str:

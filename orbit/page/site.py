@@ -25,6 +25,8 @@ from orbit.runtime.monitor import Page, answering
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+    from jinja2 import Template
+
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address, Request
 
@@ -65,6 +67,25 @@ View: TypeAlias = Callable[["Request"], Awaitable[Content | Page]]
 """Reads what a page shows, or has a finished answer. It must limit its own time, and turn outages into content."""
 
 
+def templates_of(package: str) -> Environment:
+    """Return the templates in a package's folder `templates`, and the common ones. Render them with `html_of`."""
+    templates = Environment(
+        loader=ChoiceLoader([PackageLoader(package), PackageLoader("orbit.page")]),
+        autoescape=True,
+        finalize=words.escape_layout,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    templates.filters |= words.FILTERS
+    return templates
+
+
+def html_of(template: Template, values: Mapping[str, Any]) -> str:
+    """Fill a template, so that users' texts stay texts."""
+    return words.escape_invisible(template.render(values))
+
+
 class Site:
     """The pages of one program. `package` has a folder `templates`, and `views` has a function for each path.
 
@@ -73,15 +94,7 @@ class Site:
 
     def __init__(self, package: str, views: Mapping[str, View], *, embedded: bool = False) -> None:
         self._views = views
-        self._templates = Environment(
-            loader=ChoiceLoader([PackageLoader(package), PackageLoader("orbit.page")]),
-            autoescape=True,
-            finalize=words.escape_layout,
-            undefined=StrictUndefined,
-            trim_blocks=True,
-            lstrip_blocks=True,
-        )
-        self._templates.filters |= words.FILTERS
+        self._templates = templates_of(package)
         self._templates.globals |= {"embedded": embedded, "root": "", "side": "results"}
         files = resources.files("orbit.page") / "static"
         self._static = {
@@ -118,7 +131,7 @@ class Site:
             await asyncio.sleep(self._rest_until - time.monotonic())
             begun = time.monotonic()
             try:
-                return words.escape_invisible(template.render(content.values)).encode()
+                return html_of(template, content.values).encode()
             finally:
                 self._rest_until = rest_until(self._rest_until, begun, time.monotonic())
 

@@ -11,7 +11,7 @@ from typing import Final
 
 COMMANDS: Final = (
     "bind|completion|consume|demo|dismiss|doctor|init|migrate|outbox|prune|quarantine|rebuild-view|replay|reprocess"
-    "|show|status|tail|verify|work"
+    "|show|status|tail|tasks|verify|work"
 )
 ORBIT_COMMANDS: Final = "queue|schedule|sub|task"
 """The commands of `orbit` that find Orbit by the receiver's settings."""

@@ -33,7 +33,7 @@ __getattr__, __dir__ = lazy_exports(
 @click.group(
     commands=[
         *(running.init, running.migrate, running.demo, running.consume, running.work),
-        *(reading.doctor, reading.status, reading.show, reading.tail, reading.verify),
+        *(reading.doctor, reading.status, reading.tasks, reading.show, reading.tail, reading.verify),
         *(repairing.bind, repairing.dismiss, repairing.prune),
         *(repairing.rebuild_view, repairing.replay, repairing.reprocess),
         *(outbox.outbox, quarantine.quarantine, completion),

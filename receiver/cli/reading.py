@@ -18,6 +18,7 @@ from receiver.repair.verify.rules import Problem
 TAIL_MAX: Final = 200
 """`receiver tail` reads its earlier events in one page of this size."""
 
+_STATES: Final = ("scheduled", "waiting", "running", "succeeded", "failed", "needs_review", "cancelled")
 _SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
 
 
@@ -66,9 +67,30 @@ def status() -> None:
     `flows_waiting` counts the chords and the tasks with `after` that just wait. A task that is held and a chord that is
     lost are problems. A chord that has failed is only named.
 
+    `verdict` is the sentence on the dashboard's first page. `tasks_failed` counts those that no retry has replaced,
+    also with exactly_once.
+
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
     estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.tasks:tasks",
+    epilog=examples("receiver tasks", "receiver tasks --state waiting --queue mail"),
+)
+@click.option("--state", type=click.Choice(_STATES), help="The tasks in this state, whether or not they need a person.")
+@click.option("--name", default="", help="Only those with this name.")
+@click.option("--queue", default="", help="Only those in this queue, such as one of Celery.")
+@click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="The most tasks to print.")
+@json_option
+def tasks() -> None:
+    """List the tasks that need a person.
+
+    These need a review, are held by a task that they wait for, or have failed, also with exactly_once. Each is one line
+    with its retries, in the state that the dashboard shows. The newest are first.
     """
 
 

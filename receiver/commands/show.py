@@ -28,6 +28,7 @@ from receiver.commands.reading import (
 )
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.commands.task_ids import history_named, task_in
+from receiver.commands.tasks import say_state
 from receiver.flows.reading import Flows
 from receiver.inbox.body import Body, body_of
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
@@ -67,6 +68,7 @@ async def show_task(
                 Printer(as_json).members(await _story(sent))
             if history is not None:
                 print_with_history(Printer(as_json), run_of(history.tasks[-1]), history)
+            await say_state(settings, key or wanted)
             _missing(
                 settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent or history)
             )
@@ -92,6 +94,7 @@ async def show_task(
     if sent is not None and sent.state != Sending.SUBMITTED:  # the result is that of an earlier task with the key
         say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
     print_with_history(Printer(as_json), shown(found, documents={"result"} if show_result else ()), history)
+    await say_state(settings, wanted)
 
 
 @with_settings(load)
@@ -128,6 +131,7 @@ async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> Non
         rows = await Outbox(lane, queue_id).keyed(flow.join.key or "")
     row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
     Printer(as_json).members(row | {"reason": word(progress_of(flow))})
+    await say_state(settings, typed)
     _missing(settings, f"task {printable(typed)}", known=True)
 
 

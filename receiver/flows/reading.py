@@ -242,6 +242,11 @@ class Flows:
         found = [Flow(Join._make(row[:-2])) for row in rows]
         return tuple(one for one in found if one.chord and one.join.queue_id in {self._queue_id, NO_QUEUE})
 
+    async def held_keys(self) -> list[str]:
+        """Return the keys of the newest blocked rows that a member holds, also of chords."""
+        flows = [*await self._in_state(State.HELD), *await self._in_state(State.FAILED)]
+        return [one.join.key for one in flows if one.join.key]
+
     async def _in_state(self, state: State) -> list[Flow]:
         """A task whose cancellation is pending needs nobody, because its next check ends it."""
         rows = await self._fetch(IN_STATE, state=state.value)

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
 
 _BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
 _THIS: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}'"
@@ -36,7 +37,7 @@ _DISMISS: Final = sql(
 )
 
 
-async def start(lane: Lane, join: Join) -> bool:
+async def start(lane: Lane | LanePool, join: Join) -> bool:
     """Release a task with `after`, whatever its members say. Return False if it is not blocked any more."""
 
     async def work(tx: Transaction) -> bool:
@@ -53,7 +54,7 @@ async def start(lane: Lane, join: Join) -> bool:
     return await lane.run(work, budget_s=CALL_S)
 
 
-async def discard(lane: Lane, join: Join) -> bool:
+async def discard(lane: Lane | LanePool, join: Join) -> bool:
     """Give up a blocked task or a chord's callback. Return False if it is not blocked any more."""
 
     async def discard_row(tx: Transaction) -> bool:
@@ -74,7 +75,7 @@ async def discard(lane: Lane, join: Join) -> bool:
     return await lane.run(discard_row, budget_s=CALL_S) if is_discarded is None else is_discarded
 
 
-async def check_soon(lane: Lane, keys: Sequence[str], queue_id: str) -> None:
+async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) -> None:
     """Have a worker look at the tasks that wait for these keys, because no result tells them of a person's decision."""
 
     async def work(tx: Transaction) -> None:
@@ -85,7 +86,7 @@ async def check_soon(lane: Lane, keys: Sequence[str], queue_id: str) -> None:
         await if_migrated(lane.run(work, budget_s=CALL_S))
 
 
-async def dismiss_lost(lane: Lane, queue_id: str) -> list[str]:
+async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
     """Close the lost chords that `status` names, and return the ids of their groups."""
     if lost := await Flows(lane, queue_id).lost():
         ids = sorted(one.join.id for one in lost)

@@ -1,1 +1,4 @@
-"""What people and monitoring see of a receiver: metrics, problems and the page. Only `mistakes` writes rows."""
+"""What people and monitoring see of a receiver: metrics, problems, its tasks and the page.
+
+Only `mistakes` writes rows.
+"""

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 
     from receiver.flows.reading import Flow, Member, Overview
 
-_FATES: Final = {
+HELD: Final = "held"
+"""The cause of a task that waits for another one, which has not succeeded."""
+FATES: Final = {
     FAILED: "has failed",
     "CANCELLED": "was cancelled",
     "NEEDS_REVIEW": "needs a review",
@@ -53,6 +55,7 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
             source="outbox",
             title=f"Further tasks are held: {more}",
             advice="To see them:",
+            tasks=HELD,
             command="receiver outbox list",
             section="ReceiverFlowHeld",
             urgent=True,
@@ -71,6 +74,7 @@ def _held(flow: Flow) -> Problem:
         f" `receiver outbox retry {key}` starts it without them, and `receiver outbox discard {key}` gives it up."
         f" {repair}",
         command=command or f"receiver outbox retry {key}",
+        tasks=HELD,
         section="ReceiverFlowHeld",
         urgent=True,
     )
@@ -141,20 +145,24 @@ def _repair_of_chord(chord: Flow) -> str:
 def held_by(flow: Flow) -> str:
     """Name the first members that hold a flow, each with its fate."""
     join = flow.join
-    named = ", ".join(f"{one.id} {_FATES[one.state]}" for one in flow.held_by)
+    named = ", ".join(f"{one.id} {FATES[one.state]}" for one in flow.held_by)
     more = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
     return named + (f", and {more:,} more have not succeeded" if more > 0 else "")
 
 
-def progress_of(flow: Flow) -> str:
-    """Say in one line how far a flow has come. Members are named if they were read."""
+def members_done(flow: Flow) -> str:
+    """Say how many of its members a flow no longer waits for."""
     join = flow.join
     ended = join.succeeded + (join.failed if join.any_end else 0)
     verb = "ended" if join.any_end else "succeeded"
     if join.size is not None:
-        parts = [f"{ended:,} of {join.size:,} {'members' if join.is_chord else 'tasks'} have {verb}"]
-    else:
-        parts = [f"{ended:,} members have {verb}" if ended else "its progress is not known yet"]
+        return f"{ended:,} of {join.size:,} {'members' if join.is_chord else 'tasks'} have {verb}"
+    return f"{ended:,} members have {verb}" if ended else "its progress is not known yet"
+
+
+def progress_of(flow: Flow) -> str:
+    """Say in one line how far a flow has come. Members are named if they were read."""
+    join, parts = flow.join, [members_done(flow)]
     if flow.held_by and flow.state != "lost":
         parts.append(held_by(flow))
     if flow.pending:

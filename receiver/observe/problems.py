@@ -107,6 +107,7 @@ def problems(
                 section="ReceiverRefusesEvents",
                 urgent=True,
                 link="#refused",
+                tasks="result",
             )
         )
     # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
@@ -301,6 +302,7 @@ def _unsent(outbox: Summary | None) -> Iterator[Problem]:
             source="outbox",
             title=f"{_tasks(refused)} cannot be submitted",
             advice="Such a task is set aside until you retry or discard it. The list has the reason:",
+            tasks="outbox",
             command="receiver outbox list",
             section="ReceiverOutboxRefused",
             urgent=True,
@@ -335,6 +337,7 @@ def _quarantined(count: int, uncounted: str | None, *, restored: bool) -> Proble
         " to do with each. The list has the reason:",
         command="receiver quarantine list",
         section="ReceiverQuarantineOpen",
+        tasks=None if restored else "result",
         urgent=True,
         link="#refused",
     )
@@ -369,6 +372,8 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
         urgent=cause != DISCARDED or bool(stopped),
         link=None if cause in {None, DISCARDED} else "#refused",
+        # The advice for these has more than a retry can do.
+        tasks=None if stopped or cause in {None, DISCARDED} or (cause or "").startswith(_TOO_SLOW) else "result",
     )
 
 

@@ -10,7 +10,7 @@ from orbit.sdk import OrbitClient, OrbitError, TaskState
 if TYPE_CHECKING:
     from orbit.sdk import TaskCauses
 
-_NOT_STARTED: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
+NOT_STARTED: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
 """The causes of a task that has failed for lack of a worker: none came in time, or it ended before the call."""
 
 
@@ -66,7 +66,7 @@ def reviews_in(counted: TaskCauses) -> Reviews:
 
 def unstarted_in(counted: TaskCauses) -> Unstarted:
     """Add up the tasks that have failed while they waited for a start."""
-    groups = [one for one in counted.causes if one.state is TaskState.FAILED and one.cause in _NOT_STARTED and one.open]
+    groups = [one for one in counted.causes if one.state is TaskState.FAILED and one.cause in NOT_STARTED and one.open]
     causes = " ".join(f"--cause {cause}" for cause in sorted({one.cause for one in groups}))
     # A retry that has expired too is counted, so the command must not skip it.
     command = f"orbit task retry --all --again --state FAILED --exact {causes}"

@@ -33,7 +33,7 @@ NAMED: Final = 20
 """A problem names at most this many tasks."""
 
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
-_ENTRY: Final = ", ".join(
+ENTRY_COLUMNS: Final = ", ".join(
     name if name.endswith("_at") else f"CAST({name} AS BINARY)"
     for name in "operation_key state handler created_at task_id reason queue_id due_at chosen_queue_id".split()  # noqa: SIM905
 )
@@ -64,11 +64,12 @@ The index is ordered by `due_at`, which each step of priority moves a day back. 
 these days. A row that has failed goes to the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
-    f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
+    f"SELECT {ENTRY_COLUMNS} FROM {_BY_STATE}"
+    " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
 )
 BEFORE_LATEST: Final = sql(f"SELECT due_at FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
-KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
+KEYED: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
 NAMES: Final = sql(
     "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
     " CAST(IF(JSON_VALID(request), request->>'$.labels.task', NULL) AS BINARY)"
@@ -109,7 +110,8 @@ class Entry(NamedTuple):
         return self.chosen_queue_id or self.queue_id
 
 
-def _entry(key: str, state: str, handler: str, created_at: datetime | str, *rest: Any) -> Entry:
+def entry_of(key: str, state: str, handler: str, created_at: datetime | str, *rest: Any) -> Entry:
+    """Return the entry with the values of `ENTRY_COLUMNS`, whose texts are decoded."""
     return Entry(key, state, handler, valid_time(created_at), *rest)
 
 
@@ -221,7 +223,7 @@ class Outbox:
 
     async def keyed(self, *keys: str) -> list[Entry]:
         """Return the rows with these keys."""
-        return [_entry(*row) for row in await if_migrated(self._fetch(KEYED, keys=list(keys))) or ()]
+        return [entry_of(*row) for row in await if_migrated(self._fetch(KEYED, keys=list(keys))) or ()]
 
     async def own(self, entries: Sequence[Entry]) -> list[Entry]:
         """Leave out the rows about which the receiver of another queue must decide."""
@@ -254,7 +256,7 @@ class Outbox:
     ) -> list[Entry]:
         at, key = after or (None, "")
         place: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
-        return [_entry(*row) for row in await self._fetch(PAGE, state=state, queue_id=queue_id, **place)]
+        return [entry_of(*row) for row in await self._fetch(PAGE, state=state, queue_id=queue_id, **place)]
 
     async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
         """Make rows due. Return their number."""

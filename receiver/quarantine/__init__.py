@@ -2,6 +2,7 @@
 
 refusal                     no I/O: what is kept about a refused event
 rows                        the table: add, list, read, discard, and request a retry
+listing                     reads many rows for the lists of tasks
 keeper                      writes refused events in the background of `receiver consume`
 retry                       applies a kept event again, as if it had just arrived
 resubmission                stores a kept event with an ordinary task in the place of its exactly_once body

@@ -49,14 +49,14 @@ Receivers that refuse events at the same time can exceed the limit by one each.
 """
 CALL_S: Final = 5.0
 
-_MINE: Final = "FROM receiver_quarantine AS q WHERE $scope"
+MINE: Final = "FROM receiver_quarantine AS q WHERE $scope"
 _ONE: Final = "WHERE $scope AND delivery_id = $delivery_id"
-_IS_STORED: Final = (
+IS_STORED: Final = (
     "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
     " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
 )
-_WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
-_STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
+_WAITS: Final = f"{MINE} AND discarded_at IS NULL AND NOT {IS_STORED}"
+_STATE: Final = f"IF({IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 _REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
 _OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
 _DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
@@ -70,7 +70,7 @@ _NO_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
 # Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
 _HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
-_COLUMNS: Final = (
+COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
     f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
 )
@@ -88,9 +88,9 @@ _AGAIN: Final = sql(
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
     f" {_DISCARDED_AGAIN} {_ONE} AND event_sha256 = $event_sha256"
 )
-_COUNT: Final = sql(f"SELECT COUNT(*) {_MINE} AND discarded_at IS NULL")
+_COUNT: Final = sql(f"SELECT COUNT(*) {MINE} AND discarded_at IS NULL")
 _FINISHED: Final = sql(
-    f"SELECT delivery_id {_MINE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
+    f"SELECT delivery_id {MINE} AND discarded_at IS NULL AND {IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
 _REUSE: Final = sql(
     f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_ONE}"
@@ -106,13 +106,13 @@ _ADD: Final = Statement(
     f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_DISCARDED_AGAIN}",
     (*_KEY, *_VALUES),
 )
-_LIST: Final = sql(f"SELECT {_COLUMNS} {_RECENT} {_FIRST}")
-_WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} {_FIRST}")
+_LIST: Final = sql(f"SELECT {COLUMNS} {_RECENT} {_FIRST}")
+_WAITING: Final = sql(f"SELECT {COLUMNS} {_WAITS} {_FIRST}")
 _ABOUT: Final = sql(
-    f"SELECT {_COLUMNS} {_RECENT} AND NOT {_IS_STORED}"
+    f"SELECT {COLUMNS} {_RECENT} AND NOT {IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_HEAD})) {_FIRST}"
 )
-_READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
+_READ: Final = sql(f"SELECT {COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
 _DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_NO_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
@@ -133,19 +133,19 @@ _TAKE_REQUEST: Final = sql(
 _END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_NO_REQUEST}, {_DISCARDED_AGAIN} {_ONE}")
 _BODY_MARK: Final = f'"{exactly_once.MARK}":'
 _BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
-_UNSTORED: Final = sql(f"SELECT {_COLUMNS} {_MINE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}")
-_STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
+UNSTORED: Final = sql(f"SELECT {COLUMNS} {MINE} AND delivery_id IN ($ids) AND NOT {IS_STORED}")
+_STATES: Final = sql(f"SELECT delivery_id, {_STATE} {MINE} AND delivery_id IN ($ids)")
 _ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
 OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
 """Find the ids of all events that wait for a person. There are about `MOST` at most."""
-_DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
+_DISCARDED: Final = sql(f"SELECT event_id {MINE} AND discarded_at IS NOT NULL")
 _DISCARDED_AMONG: Final = sql(
-    f"SELECT /*+ INDEX(q by_event) */ event_id {_MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
-    f" AND NOT {_IS_STORED}"
+    f"SELECT /*+ INDEX(q by_event) */ event_id {MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
+    f" AND NOT {IS_STORED}"
 )
 _DISCARDED_BEFORE: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
+    f"SELECT discarded_at, {COLUMNS} {MINE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
 FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
@@ -251,11 +251,11 @@ class Quarantine:
 
     async def entries(self) -> list[Entry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
-        return [_entry(row) for row in await self._fetch(_LIST, id="", most=2 * MOST)]
+        return [entry_of(row) for row in await self._fetch(_LIST, id="", most=2 * MOST)]
 
     async def waiting(self, most: int) -> list[Entry]:
         """Return the entries that wait for a person, the last seen first."""
-        return [_entry(row) for row in await self._fetch(_WAITING, most=most)]
+        return [entry_of(row) for row in await self._fetch(_WAITING, most=most)]
 
     async def about(self, an_id: str | None, key: str | None) -> list[Entry]:
         """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored.
@@ -264,7 +264,7 @@ class Quarantine:
         """
         member = f'"key":{msgspec.json.encode(key or "").decode()}'
         rows = await if_migrated(self._fetch(_ABOUT, id=an_id or "", member=member, most=20))
-        return [_entry(row) for row in rows or ()]
+        return [entry_of(row) for row in rows or ()]
 
     async def discarded(self) -> set[str]:
         """Return the ids of the events that a person has discarded. Without the table, there are none."""
@@ -279,13 +279,13 @@ class Quarantine:
         """Yield the entries that were discarded before a time, the oldest first, in pages of `most`."""
         at, after = "1000-01-01", ""
         while rows := await self._fetch(_DISCARDED_BEFORE, at=at, after=after, before=before, most=most):
-            yield [_entry(row[1:]) for row in rows]
+            yield [entry_of(row[1:]) for row in rows]
             at, after = rows[-1][:2]
 
     async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""
         rows = await self._fetch(_READ, delivery_id=delivery_id)
-        return (_entry(rows[0][:-1]), rows[0][-1]) if rows else None
+        return (entry_of(rows[0][:-1]), rows[0][-1]) if rows else None
 
     async def states(self, delivery_ids: Collection[str]) -> dict[str, State]:
         """Return the states of those deliveries that have an entry."""
@@ -304,7 +304,7 @@ class Quarantine:
                 with suppress(InvalidJSON, InvalidValue):
                     await self.give_up(delivery_id, Event.parse(found[1].encode()))
         await self._change(_DISCARD, ids=list(delivery_ids))
-        for entry in map(_entry, await self._fetch(_UNSTORED, ids=list(delivery_ids))):
+        for entry in map(entry_of, await self._fetch(UNSTORED, ids=list(delivery_ids))):
             if entry.key and entry.task_id:
                 await self._end_member(entry.key, entry.task_id)
 
@@ -368,7 +368,8 @@ class Quarantine:
         await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
 
 
-def _entry(row: tuple[Any, ...]) -> Entry:
+def entry_of(row: tuple[Any, ...]) -> Entry:
+    """Return the entry with the values of `COLUMNS`."""
     *_, key, handler = names_in(row[-1].rstrip(",") + "}")
     entry = Entry._make((*row[:-1], key, handler, None))
     detail, message = split_detail(entry.detail)

@@ -138,8 +138,9 @@ async def test_open_reviews_are_counted_and_are_no_problem(
         first, *_ = [await floor.under_review() for _ in range(3)]
     await retry(api, first.task.task_id)
     answer = await ran.one("status", variables=variables)
-    assert (answer.code, answer.out.split()[-2:]) == (0, ["tasks_needing_review=2", "tasks_not_started=0"])
-    assert answer.said == ["tasks that need review: 2; see: orbit task list"]
+    last = 'tasks_needing_review=2 tasks_not_started=0 verdict="2 tasks need a person"'
+    assert (answer.code, answer.out.strip().endswith(last)) == (0, True)
+    assert answer.said == ["tasks that need review: 2; see: receiver tasks"]
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("page"))
         async with httpx.AsyncClient(trust_env=False, timeout=30) as browser:

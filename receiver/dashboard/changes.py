@@ -1,0 +1,149 @@
+"""Carry out a person's decision about some tasks, in the place where each of them is.
+
+Everything here is safe to repeat and to cancel. A run is retried and resolved with a key that depends on its id alone,
+so a double click, or two people at once, act once between them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.protocol.celery import ID_LABEL
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, Resolution, ResolveTask
+from receiver.flows import repairs
+from receiver.inbox.access import named
+from receiver.observe.tasks.state import Action, Place
+from receiver.outbox import revocations
+from receiver.outbox.outcome import State as Sending
+from receiver.outbox.rows import CALL_S, Outbox
+from receiver.repair.results import discard_results, retry_results
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from receiver.observe.tasks.reader import Reader, Task
+
+AT_ONCE: Final = 4
+"""More calls at a time would take the database's connections from the workers."""
+RESOLVED_AS_FAILED: Final = "RESOLVED_AS_FAILED"
+
+_REVOKE: Final = named(revocations.INSERT)
+_CHANGED_MEANWHILE: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.IDEMPOTENCY_CONFLICT})
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """An action. To resolve, it also has the `outcome`, a `note` for the audit, and perhaps the task's JSON `value`."""
+
+    action: Action
+    outcome: Resolution = Resolution.SUCCEEDED
+    note: str = ""
+    value: str = ""
+
+
+async def carry_out(reader: Reader, decision: Decision, tasks: Sequence[Task]) -> list[Task]:
+    """Return the tasks that were changed. Others do not allow the action any more.
+
+    Raises OrbitError and DatabaseError, and may then have changed some.
+    """
+    allowed = [one for one in tasks if decision.action in one.status.actions]
+    in_orbit, with_result, in_outbox = (
+        [one for one in allowed if one.status.place is place] for place in (Place.ORBIT, Place.RESULT, Place.OUTBOX)
+    )
+    return [
+        *await _change_runs(reader, decision, in_orbit),
+        *await _change_results(reader, decision.action, with_result),
+        *await _change_rows(reader, decision.action, in_outbox),
+    ]
+
+
+async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]) -> list[Task]:
+    changed: list[Task] = []
+    left = iter(tasks)
+
+    async def take_turns() -> None:
+        for task in left:
+            assert task.facts.run is not None
+            try:
+                if await _change_run(reader, decision, task.facts.run.task.task_id):
+                    changed.append(task)
+            except HTTPError as error:
+                if error.code not in _CHANGED_MEANWHILE:
+                    raise
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(AT_ONCE):
+                group.create_task(take_turns())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return changed
+
+
+async def _change_run(reader: Reader, decision: Decision, task_id: str) -> bool:
+    if decision.action is Action.RETRY:
+        # `orbit task retry --all` has the same key.
+        return (await reader.client.retry_task(f"retry-of-{task_id}", task_id)).created
+    if decision.action is Action.RESOLVE:
+        await reader.client.resolve_task(f"resolution-of-{task_id}", task_id, _resolution(decision))
+    else:
+        await reader.client.cancel_task(task_id)
+    return True
+
+
+def _resolution(decision: Decision) -> ResolveTask:
+    return ResolveTask(
+        outcome=decision.outcome,
+        evidence=msgspec.Raw(msgspec.json.encode(decision.note or "decided on the dashboard")),
+        result=msgspec.Raw(decision.value.encode()) if decision.value else msgspec.UNSET,
+        error_code=RESOLVED_AS_FAILED if decision.outcome is Resolution.FAILED else msgspec.UNSET,
+    )
+
+
+async def _change_results(reader: Reader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+    by_delivery = {_delivery_of(one): one for one in tasks}
+    if not by_delivery:
+        return []
+    change = retry_results if action is Action.RETRY else discard_results
+    changed = await change(reader.client, reader.settings.subscription_id, reader.quarantine, list(by_delivery))
+    return [task for delivery_id, task in by_delivery.items() if delivery_id in changed]
+
+
+def _delivery_of(task: Task) -> str:
+    if task.facts.refusal is not None:
+        return task.facts.refusal.delivery_id
+    assert task.facts.run is not None
+    assert task.facts.run.delivery
+    return task.facts.run.delivery.delivery_id
+
+
+async def _change_rows(reader: Reader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+    queue_id = reader.settings.credentials.queue_id
+    entries = {one.ref: one.facts.unsent.entry for one in tasks if one.facts.unsent}
+    waiting, refused, blocked = (
+        [one for one in tasks if entries[one.ref].state == state]
+        for state in (Sending.WAITING, Sending.REFUSED, Sending.BLOCKED)
+    )
+    await _revoke(reader, waiting)
+    outbox = Outbox(reader.lanes, queue_id)
+    await (outbox.retry if action is Action.RETRY else outbox.discard)([entries[one.ref] for one in refused])
+    end_waiting = repairs.start if action is Action.START else repairs.discard
+    released = [one for one in blocked if one.facts.flow and await end_waiting(reader.lanes, one.facts.flow.join)]
+    await repairs.check_soon(reader.lanes, [entries[one.ref].key for one in (*refused, *released)], queue_id)
+    return [*waiting, *refused, *released]
+
+
+async def _revoke(reader: Reader, tasks: Sequence[Task]) -> None:
+    """A relay may be sending the row at this moment, so only a revocation is certain. It also tells Celery."""
+    queue_id = reader.settings.credentials.queue_id
+    targets = sorted(
+        revocations.target("id", one.labels.get(ID_LABEL, "")) if one.call else revocations.target("key", one.id)
+        for one in tasks
+    )
+    if asked := [(_REVOKE, revocations.values_of(one, queue_id)) for one in targets]:
+        await reader.lanes.run(lambda tx: tx.together(*asked), budget_s=CALL_S)

@@ -1,0 +1,169 @@
+"""What each page shows. Nothing here changes anything."""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.errors import DatabaseError
+from orbit.page.charts import Bar, Chart, chart
+from orbit.page.search import parse_search
+from orbit.page.site import Content
+from orbit.protocol.celery import has_end, has_message, without_end
+from orbit.protocol.http.search import FOUND_MAX
+from orbit.protocol.json.values import parse_time
+from orbit.sdk import ErrorCode, HTTPError, OrbitError
+from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
+from receiver.explanations import sentence
+from receiver.observe.survey import survey
+from receiver.observe.tasks.history import find, history_for, is_ref
+from receiver.observe.tasks.lists import page_of
+from receiver.observe.tasks.reader import Reader
+from receiver.observe.tasks.state import Action
+from receiver.observe.tasks.summary import summary_of, verdict_on
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.protocol.http.search import PeriodFigures
+    from receiver.dashboard.visit import Connections, Visit
+    from receiver.observe.survey import Survey
+    from receiver.observe.tasks.reader import Task
+    from receiver.observe.tasks.summary import Summary
+
+PAGE: Final = 50
+COMPARE_S: Final = 3.0
+"""A check for lost results that takes longer counts as unanswered."""
+
+
+class Documents(NamedTuple):
+    """What a page only shows on request. Either is None if there is none, or if it could reveal hidden arguments."""
+
+    payload: str | None
+    value: str | None
+
+
+async def overview(connections: Connections) -> Content:
+    """Show the verdict, what needs a person, the queues and the charts.
+
+    The problems are also shown if the tasks cannot be read, because they usually say why.
+    """
+    surveyed, read = await asyncio.gather(_survey(connections), _summary(connections))
+    if isinstance(read, str):
+        if not surveyed.all_problems:
+            return Content(
+                "message.html", {"title": "The tasks cannot be read", "text": read}, HTTPStatus.SERVICE_UNAVAILABLE
+            )
+        return Content("overview.html", {"verdict": verdict_on(surveyed.all_problems, None), "summary": None})
+    reader, summary = read
+    values = {
+        "verdict": verdict_on(surveyed.all_problems, summary),
+        "summary": summary,
+        "queues": reader.queues,
+        "now": reader.now,
+        "flows_waiting": surveyed.fields.get("flows_waiting", 0),
+        "charts": [
+            (_chart("Last hour", summary.figures.hour, "5 min"), summary.figures.hour[0].begins_at),
+            (_chart("Last day", summary.figures.day, "an hour"), summary.figures.day[0].begins_at),
+        ],
+    }
+    return Content("overview.html", values)
+
+
+async def _survey(connections: Connections) -> Survey:
+    return await survey(*connections, compare_s=COMPARE_S, counts_day=False)
+
+
+async def _summary(connections: Connections) -> tuple[Reader, Summary] | str:
+    try:
+        reader = await Reader.open(connections.settings, connections.client, connections.lanes)
+        return reader, await summary_of(reader)
+    except (OrbitError, DatabaseError) as error:
+        return reason_of(error)
+
+
+def is_too_old(error: Exception) -> bool:
+    """An older node has a WebSocket at the path of the list of workers, for which each page asks first."""
+    return isinstance(error, HTTPError) and error.code == ErrorCode.UNSUPPORTED_PROTOCOL
+
+
+def reason_of(error: OrbitError | DatabaseError) -> str:
+    """Say why a page cannot be shown."""
+    if is_too_old(error):
+        return "Orbit's nodes are older than this dashboard. Upgrade them."
+    text = sentence(error)
+    return f"{text[:1].upper()}{text[1:]}."
+
+
+def _chart(title: str, periods: Sequence[PeriodFigures], unit: str) -> Chart:
+    bars = [Bar(one.succeeded, one.failed, f"{parse_time(one.begins_at, 'begins_at'):%H:%M}") for one in periods]
+    return chart(title, bars, begin=f"{bars[0].name} UTC", unit=unit, names=("succeeded", "failed"))
+
+
+async def machinery(connections: Connections) -> Content:
+    """Show what `receiver status` prints."""
+    surveyed, settings = await _survey(connections), connections.settings
+    names = {"receiver": settings.consumer_name, "queue_id": settings.credentials.queue_id}
+    fields = names | {"subscription_id": settings.subscription_id} | surveyed.fields
+    return Content("machinery.html", {"problems": surveyed.all_problems, "fields": fields})
+
+
+async def task_list(reader: Reader, visit: Visit) -> Content:
+    """Show one page of the tasks that meet the conditions."""
+    wanted, conditions = filter_in(visit.fields, reader.now), conditions_in(visit.fields)
+    positions = positions_in(visit.fields)
+    page = await page_of(reader, wanted, PAGE, positions)
+    values = {
+        "wanted": wanted,
+        "conditions": conditions,
+        "tasks": page.tasks,
+        "actions": [action for action in Action if any(action in one.status.actions for one in page.tasks)],
+        "older": link("list", conditions, {"from": field_of(page.next)}) if page.next else None,
+        "is_first": positions is None,
+        "is_short": len(page.tasks) < PAGE,
+        "names": sorted({kind.handler for name in reader.queues.names for kind in reader.queues.kinds_in(name)}),
+    }
+    return Content("list.html", values)
+
+
+async def task(reader: Reader, visit: Visit) -> Content:
+    """Show the task with any id or key. With `documents`, also its payload and its value."""
+    text = visit.fields.get("id", "")
+    text = text if is_ref(text) else parse_search(text)[0]
+    if (found := await find(reader, text)) is None:
+        return Content("unknown.html", {"text": text}, HTTPStatus.NOT_FOUND)
+    documents = await _documents(reader, found) if "documents" in visit.fields else None
+    return Content("task.html", {"history": await history_for(reader, found), "documents": documents})
+
+
+async def _documents(reader: Reader, found: Task) -> Documents:
+    if found.facts.run is None:
+        return Documents(None, None)
+    whole = await reader.client.get_task(found.facts.run.task.task_id)
+    value = bytes(whole.result).decode() if whole.result else None
+    if value is not None and has_end(value):
+        value = without_end(value)
+    elif value is not None and has_message(value):
+        value = None
+    return Documents(None if found.call is not None else bytes(whole.payload).decode(), value)
+
+
+async def workers(reader: Reader, _: Visit) -> Content:
+    """Show the workers, each with the tasks that it runs."""
+    listed = sorted(reader.queues.workers, key=lambda one: (one.name, one.started_at))
+    runs = await reader.runs([task_id for one in listed for task_id in one.task_ids][:FOUND_MAX])
+    tasks = {
+        run.task.task_id: one for run, one in zip(runs, await reader.of_runs(runs), strict=True) if not one.is_machinery
+    }
+    rows = [(one, [tasks[task_id] for task_id in one.task_ids if task_id in tasks]) for one in listed]
+    return Content("workers.html", {"workers": rows})
+
+
+async def schedules(reader: Reader, visit: Visit) -> Content:
+    """Show the schedules, each with its last task."""
+    page = await reader.client.list_schedules(after=visit.fields.get("after") or None, limit=PAGE)
+    runs = await reader.runs([one.last_task_id for one in page.schedules if one.last_task_id])
+    tasks = {run.task.task_id: one for run, one in zip(runs, await reader.of_runs(runs), strict=True)}
+    rows = [(one, tasks.get(one.last_task_id or "")) for one in page.schedules]
+    return Content("schedules.html", {"schedules": rows, "after": page.next or None})

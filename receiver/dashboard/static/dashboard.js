@@ -1,0 +1,70 @@
+// Renews some pages, lets a long change go on by itself, and selects all tasks. Everything also works without this.
+"use strict";
+
+(() => {
+  const EVERY_MS = 5000;
+  const main = () => document.getElementById("dashboard-main");
+  const lost = document.getElementById("dashboard-lost");
+
+  // Nobody likes it when text disappears while they select or read it.
+  const isInUse = () => !document.getSelection().isCollapsed || main().querySelector("details[open]");
+
+  function show(fresh) {
+    if (fresh.innerHTML === main().innerHTML) return;
+    const focusable = () => [...main().querySelectorAll("a[href], pre, summary")];
+    const same = (one) => one.tagName === focused.tagName && one.href === focused.href;
+    const focused = main().contains(document.activeElement) ? document.activeElement : null;
+    const place = focused ? focusable().filter(same).indexOf(focused) : -1;
+    const scrolled = [...main().querySelectorAll("pre")].map((one) => one.scrollTop);
+    main().replaceWith(fresh);
+    main().querySelectorAll("pre").forEach((one, at) => (one.scrollTop = scrolled[at] ?? 0));
+    if (focused) focusable().filter(same)[place]?.focus({ preventScroll: true });
+  }
+
+  async function renew() {
+    if (document.hidden || isInUse()) return;
+    try {
+      const answer = await fetch(location.href, { signal: AbortSignal.timeout(6 * EVERY_MS) });
+      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+      show(page.getElementById("dashboard-main")); // a login form has none
+      document.title = page.title;
+      lost.hidden = true;
+    } catch {
+      lost.hidden = false;
+    }
+  }
+
+  async function follow() {
+    await renew();
+    if (main().hasAttribute("data-live")) setTimeout(follow, EVERY_MS);
+  }
+
+  if (!main()) return;
+
+  // What was done is said once, and not again after a reload.
+  const address = new URL(location.href);
+  if (address.searchParams.has("done")) {
+    ["done", "changed", "skipped"].forEach((name) => address.searchParams.delete(name));
+    history.replaceState(null, "", address);
+    if (main().hasAttribute("data-live")) setTimeout(renew, EVERY_MS / 4);
+  }
+  if (main().hasAttribute("data-live")) setTimeout(follow, EVERY_MS);
+
+  // The second of two clicks would change nothing, but its answer would hide what the first has done.
+  for (const form of document.querySelectorAll("#dashboard form[data-once]")) {
+    form.addEventListener("submit", (event) => {
+      if (form.hasAttribute("aria-busy")) event.preventDefault();
+      form.setAttribute("aria-busy", "true");
+    });
+    window.addEventListener("pageshow", (event) => event.persisted && form.removeAttribute("aria-busy"));
+  }
+  document.querySelector("#dashboard form[data-go-on]")?.requestSubmit();
+
+  const all = document.getElementById("dashboard-all");
+  if (all) {
+    all.hidden = false;
+    all.addEventListener("change", () => {
+      all.form.querySelectorAll("td input[type=checkbox]").forEach((one) => (one.checked = all.checked));
+    });
+  }
+})();

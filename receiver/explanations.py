@@ -1,0 +1,52 @@
+"""Explain an error of the database or of Orbit to a person, with the setting to check. No I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
+from orbit.protocol.errors import ErrorCode
+from orbit.runtime import advice
+from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, TransportError
+from orbit.terminal.lines import printable
+from receiver.django.installed import alias, is_running
+from receiver.settings import DSN_VARIABLE
+
+_HINTS: Final[dict[str, str]] = {
+    ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
+    ErrorCode.PERMISSION_DENIED: "the credential's permissions and queue",
+    ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, the ids that you gave, and any path in ORBIT_URL",
+}
+
+
+def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
+    """Return an error's message for a person: whether the database or Orbit has failed, and which setting to check.
+
+    `variable` names the environment variable with the DSN that was used.
+    """
+    if isinstance(error, DatabaseError):
+        if variable == DSN_VARIABLE and is_running():  # a Django project usually does not set the variable
+            variable = f"DATABASES[{alias()!r}]"
+        if error.errno == NO_SUCH_TABLE:
+            return (
+                f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"
+                " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
+            )
+        return f"{error} (the database in {variable})"
+    if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
+        return f"{error} (the embedded Orbit)"
+    return _with_settings_of_orbit(error)
+
+
+def _with_settings_of_orbit(error: Exception) -> str:
+    """Return the message. For an error of a separate Orbit, add which setting to check."""
+    if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
+        if isinstance(error, HTTPError) and error.permission is not None:
+            return f"{error}; create one that has it with `orbit-admin credentials create`"
+        look_at = _HINTS.get(error.code)
+        said = error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
+        reason = "" if said is None else f": {printable(said)}"
+        return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if look_at is None else f"; check {look_at}")
+    if isinstance(error, InvalidResponse):
+        return f"{error.reason}; check ORBIT_URL, and the proxies in front of Orbit"
+    return f"{error} (Orbit at ORBIT_URL)" if isinstance(error, TransportError) else str(error)

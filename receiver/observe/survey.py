@@ -1,0 +1,217 @@
+"""Look for the problems of a receiver from outside, for `status`, `doctor` and the dashboard."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from datetime import timedelta
+from http.client import HTTPException
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from orbit.mysql.errors import DatabaseError
+from orbit.page.problem import Problem
+from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
+from orbit.sdk import OrbitClient, OrbitError
+from receiver.explanations import sentence
+from receiver.flows.reading import Flows
+from receiver.inbox.queries import Queries, TooLarge
+from receiver.observe.backlog import read_backlog
+from receiver.observe.flows import failed_chords, fields_of
+from receiver.observe.mistakes import recorded
+from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.outbox.rows import Outbox
+from receiver.quarantine.rows import Quarantine
+from receiver.restore.deliveries import discarded_in_orbit
+from receiver.restore.fence import is_paused
+from receiver.restore.loss import LossCheck, NodeTooOld
+from receiver.restore.lost_tasks import LatestLost, latest_lost
+from receiver.setup.startup import check_quarantine
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from orbit.mysql.pool import LanePool
+    from receiver.flows.reading import Overview
+    from receiver.settings import ConsumeSettings
+
+ANSWER_S: Final = 5.0
+COMPARE_S: Final = 60.0
+DAY: Final = timedelta(days=1)
+CHECKS: Final = "checks"
+SIGNS: Final = "signs"
+"""The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
+_NO_TABLE: Final = (
+    "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
+    " `receiver replay --missing`"
+)
+
+T = TypeVar("T")
+
+
+class Survey(NamedTuple):
+    """The fields that `status` prints, the problems, and a message for each check that got no answer."""
+
+    fields: dict[str, Any]
+    problems: list[Problem]
+    silent: list[str]
+
+    @property
+    def all_problems(self) -> list[Problem]:
+        """Everything for which `status` exits with 1."""
+        unanswered = [
+            Problem(source=source, title=f"A check got no answer: {source}", advice=why)
+            for source, _, why in (one.partition(": ") for one in self.silent)
+        ]
+        return [*self.problems, *unanswered, *([NO_QUARANTINE] if self.fields.get("quarantined", 0) is None else [])]
+
+
+async def survey(
+    settings: ConsumeSettings,
+    client: OrbitClient,
+    lanes: LanePool,
+    instance: dict[str, Any] | str,
+    *,
+    compare_s: float = COMPARE_S,
+    counts_day: bool = True,
+) -> Survey:
+    """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
+
+    Only with `counts_day`, the work grows with the number of events.
+    """
+    database, backlog = await asyncio.gather(
+        answered(_database(lanes, client, settings, counts_day=counts_day)),
+        answered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
+    )
+    loss: dict[str, Any] | str = {}
+    coverage: dict[str, Any] = {}
+    lost: LatestLost | str = LatestLost()
+    if not isinstance(database, str) and not isinstance(backlog, str):
+        check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        loss = await answered(_missing(check, coverage, compare_s))
+        if database[SIGNS]["outbox"] is not None:
+            rows = Outbox(lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+            lost = await answered(latest_lost(client, rows, check.gone.removed_until))
+    found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
+    checks = found.pop(CHECKS, {})
+    if isinstance(backlog, str):
+        checks["orbit"] = None  # our own answer has the reason
+    else:
+        for state, number in backlog.deliveries.items():
+            name = f"deliveries_{state.value.lower()}"
+            found[name] = number
+            if state in backlog.capped:
+                found[f"{name}_capped"] = True
+        found["behind_s"] = round(backlog.behind_s, 1)
+        found["failing"] = max(backlog.failing.total(), found.get("quarantined") or 0)
+        found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
+        if backlog.uncounted:
+            found["failing_uncounted"] = backlog.uncounted
+    signs = found.pop(SIGNS, {})
+    wrong = problems(
+        checks,
+        database if isinstance(database, str) else None,
+        backlog,
+        settings.subscription_id,
+        quarantined=found.get("quarantined"),
+        missing=found.get("missing_at_least"),
+        gone=coverage.get("gone_at_least", 0),
+        lost_tasks=None if isinstance(lost, str) else lost.tasks,
+        **signs,
+    )
+    answers = {"receiver": instance, "missing events": loss, "lost tasks": lost}
+    silent = [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
+    if "missing_unknown" in found:
+        silent.append(f"missing events: {found['missing_unknown']}")
+    found |= coverage
+    if (outbox := signs.get("outbox")) is not None:
+        behind_s = round(outbox.behind_s, 1)
+        found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
+        if outbox.changed.keys:
+            found["outbox_changed_keys"] = outbox.changed.keys
+        if not isinstance(lost, str):
+            found |= _lost_fields(lost)
+    if (flows := signs.get("flows")) is not None:
+        found |= _flow_fields(flows)
+    return Survey(found, wrong, silent)
+
+
+def _flow_fields(flows: Overview) -> dict[str, Any]:
+    """Return how many flows just wait, and those that cannot go on. A chord that has failed is only noted."""
+    fields = {
+        "flows": [fields_of(one) for one in (*flows.held, *flows.lost, *flows.failed)],
+        "notes": [as_typed(one) for one in failed_chords(flows)],
+    }
+    return {"flows_waiting": flows.waiting} | {name: value for name, value in fields.items() if value}
+
+
+def _lost_fields(lost: LatestLost) -> dict[str, Any]:
+    """Return how many tasks Orbit has lost, and what was not compared. Fields with nothing to say are left out."""
+    fields = {
+        "outbox_lost_at_least": len(lost.tasks.keys),
+        "outbox_not_compared_until": lost.since and format_time(lost.since),
+        "outbox_lost_unknown": lost.unfinished and as_typed(lost.unfinished),
+    }
+    return {name: value for name, value in fields.items() if value}
+
+
+async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
+    """Return the answer, or why there is none."""
+    try:
+        return await asking
+    except (DatabaseError, OrbitError) as error:
+        return sentence(error)
+    except (OSError, HTTPException) as error:
+        return f"no answer ({type(error).__name__})"
+
+
+async def _database(
+    lane: LanePool, client: OrbitClient, settings: ConsumeSettings, *, counts_day: bool
+) -> dict[str, Any] | str:
+    queries = Queries(lane, **settings.scope, budget_s=ANSWER_S)
+    tables = await queries.tables()
+    found: dict[str, Any] = {}
+    for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
+        if table not in tables.sizes:
+            return f"there is no table {table}; {_NO_TABLE}"
+        found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
+    found[SIGNS] = {
+        "mistakes": await recorded(lane, settings),
+        "paused": bool(await is_paused(lane, settings.scope)),
+        "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
+        "flows": await Flows(lane, settings.credentials.queue_id, budget_s=ANSWER_S).overview(),
+    }
+    found["quarantined"] = None
+    if not await lane.read(check_quarantine, budget_s=ANSWER_S):
+        waiting = await Quarantine(lane, **settings.scope).open_ids()
+        with suppress(OrbitError):  # the question for the backlog reports it
+            waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
+        found["quarantined"] = len(waiting)
+    try:
+        oldest, newest = await queries.times()
+        if tables.searchable and counts_day:
+            (found["stored_last_24_h"],) = await queries.stored([(tables.now - DAY, tables.now + DAY)])
+    except TooLarge as error:
+        return found | {"note": str(error)}
+    if oldest is not None and newest is not None:
+        found |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
+        found[SIGNS]["storing"] = (tables.now - newest).total_seconds() < STORING_S
+    return found
+
+
+async def _missing(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
+    """Run the loss check here, so that `status` does not depend on a running receiver.
+
+    Add to `coverage` up to when Orbit has removed events, and how many lost events are among them.
+    """
+    try:
+        async with asyncio.timeout(within_s):
+            if until := await check.gone.removed_until():
+                coverage["not_compared_until"] = until
+            if gone := await check.gone.find():
+                coverage["gone_at_least"] = len(gone)
+            return {"missing_at_least": len(await check.missing())}
+    except NodeTooOld as error:
+        return {"missing_unknown": str(error)}
+    except TimeoutError:
+        return {"missing_unknown": as_typed("too many events to compare; run: receiver replay --missing --dry-run")}

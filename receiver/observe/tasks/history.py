@@ -1,0 +1,219 @@
+"""One task with all its runs, found by anything that a log or a program can have of it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.celery import ID_LABEL, failure_in_result, spellings_of
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.celery import CeleryFailure
+from orbit.protocol.json.values import parse_key
+from orbit.sdk import HTTPError
+from orbit.sdk.task_ids import as_orbit_id, history_of
+from receiver.flows.results import stored_id
+from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.observe.find import told_by
+from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
+from receiver.observe.tasks.state import Place, is_replaced
+from receiver.observe.tasks.steps import Step, steps_of
+from receiver.outbox.outcome import State as Sending
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.protocol.http.celery import CeleryCall, CeleryHistory
+    from orbit.protocol.http.history import AttemptRecord, AuditEntry
+    from orbit.protocol.http.tasks import TaskSummary
+    from receiver.flows.reading import Flow, Member
+    from receiver.observe.tasks.reader import Reader, Task
+
+AUDITED: Final = 10
+"""People's decisions are read for so many of the last runs."""
+_ATTEMPTS_MOST: Final = 100
+
+WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id = $id AND part = ''")
+"""The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
+
+
+class History(NamedTuple):
+    """What has happened to a task. `runs` are those that Orbit has, oldest first.
+
+    `call` has the whole arguments. For a task that waits for others, `members` has the first ones that it waits for,
+    each with its task if that is found.
+    """
+
+    task: Task
+    call: CeleryCall | None = None
+    runs: Sequence[TaskSummary] = ()
+    has_earlier: bool = False
+    steps: Sequence[Step] = ()
+    failure: CeleryFailure | None = None
+    flow: Flow | None = None
+    members: Sequence[tuple[Member, Task | None]] = ()
+
+
+async def find(reader: Reader, text: str) -> Task | None:
+    """Return the task that has this `ref`, id or key, by its last run. Raises what `Reader` raises."""
+    if is_ref(text) and (named := await reader.by_refs([text])):
+        return await _last_run(reader, named[0])
+    text = text.removeprefix(RUN) if as_orbit_id(text.removeprefix(RUN)) else text
+    for look in (_by_orbit_id, _by_celery_id, _by_key, _in_flows, _in_outbox, _by_state):
+        if (found := await look(reader, text)) is not None:
+            return await _last_run(reader, found)
+    return None
+
+
+def is_ref(text: str) -> bool:
+    """Whether a text can be the `ref` of a task. No I/O."""
+    kind, _, rest = text.partition(":")
+    return text.startswith(REFS) and (_is_key(rest) if kind == "key" else as_orbit_id(rest) == rest)
+
+
+def _is_key(text: str) -> bool:
+    try:
+        return bool(parse_key(text, "key"))
+    except InvalidValue:
+        return False
+
+
+async def _one(reader: Reader, task_id: str) -> Task | None:
+    return next(iter(await reader.of_runs(await reader.runs([task_id]))), None)
+
+
+async def _by_orbit_id(reader: Reader, text: str) -> Task | None:
+    """The id can also be that of an event or a delivery, as in the receiver's log."""
+    if (wanted := as_orbit_id(text)) is None:
+        return None
+    if (found := await _one(reader, wanted)) is not None:
+        return found
+    if refused := await reader.quarantine.about(wanted, None):
+        return (await reader.of_refusals(refused[:1]))[0]
+    view = await reader.inbox.view(wanted)
+    for stored in await reader.inbox.events([wanted if view is None else view.last_event_id]):
+        told = told_by(stored)
+        return (as_orbit_id(told.task_id) and await _one(reader, told.task_id)) or reader.of_stored(told)
+    return None
+
+
+async def _by_celery_id(reader: Reader, text: str) -> Task | None:
+    history = await history_of(reader.client, text)
+    return None if history is None else await _one(reader, history.tasks[-1].task_id)
+
+
+async def _by_key(reader: Reader, text: str) -> Task | None:
+    if not _is_key(text):
+        return None
+    if rows := [one for one in await reader.outbox.keyed([text]) if one.entry.state != Sending.SUBMITTED]:
+        return (await reader.of_unsent(rows[:1]))[0]
+    if runs := await _runs_with_key(reader, text):
+        return await _one(reader, runs[-1].task_id)
+    refused = await reader.quarantine.about(None, text)
+    return (await reader.of_refusals(refused[:1]))[0] if refused else None
+
+
+async def _in_flows(reader: Reader, text: str) -> Task | None:
+    flow = await reader.flows.find(text)
+    return await _by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
+
+
+async def _in_outbox(reader: Reader, text: str) -> Task | None:
+    for spelling in spellings_of(text):
+        if (row := await reader.outbox.with_celery_id(spelling)) is not None:
+            return (await reader.of_unsent([row]))[0]
+    return None
+
+
+async def _by_state(reader: Reader, text: str) -> Task | None:
+    rows = await if_migrated(Rows(reader.lanes, {}, ANSWER_S).fetch(WRITER_OF_STATE, id=stored_id(text)))
+    return await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
+
+
+async def _last_run(reader: Reader, task: Task) -> Task:
+    """Go from a run that was replaced, or from an announcement that needs nobody, to the task's last run."""
+    run = task.facts.run
+    if run is None or task.status.place is not Place.ORBIT:
+        return task
+    if not is_replaced(run) and not task.is_machinery:
+        return task
+    runs, _ = await _runs_of(reader, task)
+    last = (runs and await _one(reader, runs[-1].task_id)) or task
+    if last.facts.run is not None and is_replaced(last.facts.run) and task.call is not None:
+        return await _in_outbox(reader, task.id) or last
+    return last
+
+
+async def _runs_with_key(reader: Reader, key: str) -> list[TaskSummary]:
+    return (await reader.client.find_tasks(key, limit=_ATTEMPTS_MOST)).tasks
+
+
+async def _runs_of(reader: Reader, task: Task) -> tuple[list[TaskSummary], CeleryHistory | None]:
+    if task.call is not None and ID_LABEL in task.labels:
+        history = await reader.client.get_celery_history(task.labels[ID_LABEL])
+        return history.tasks, history
+    run = task.facts.run
+    if run is None:
+        return [], None
+    return (await _runs_with_key(reader, run.task.key) if run.task.key else [run.task]), None
+
+
+async def history_for(reader: Reader, task: Task) -> History:
+    """Read all that the page of a task shows. Raises what `Reader` raises."""
+    runs, celery = await _runs_of(reader, task)
+    run = task.facts.run
+    attempts = (await reader.client.list_attempts(run.task.task_id, limit=_ATTEMPTS_MOST)).attempts if run else []
+    is_last = celery is not None and bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
+    failure = celery.failure or None if celery is not None and is_last else _failure_in(attempts)
+    if (refusal := task.facts.refusal) is not None and task.status.cause and not (failure and refusal.has_given_up):
+        exception = task.status.cause.partition(" ")[0]
+        failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
+    audits = await _audits(reader, runs[-AUDITED:])
+    flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
+    return History(
+        task=task,
+        call=celery.call if celery is not None and is_last and run is not None else task.call,
+        runs=runs,
+        has_earlier=celery is not None and celery.has_earlier,
+        steps=steps_of(runs, attempts if run and runs and runs[-1].task_id == run.task.task_id else [], audits),
+        failure=failure,
+        flow=flow,
+        members=[(one, await find(reader, one.task_id or one.id)) for one in (*flow.held_by, *flow.pending)]
+        if flow
+        else (),
+    )
+
+
+class _DjangoError(msgspec.Struct):
+    traceback: str = ""
+
+
+class _DjangoResult(msgspec.Struct):
+    error: _DjangoError
+
+
+def _failure_in(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
+    """Return the last exception that a worker has reported. `django.tasks` has the traceback in its own form."""
+    for attempt in reversed(attempts):
+        text = bytes(attempt.result).decode() if attempt.result and attempt.error_code else ""
+        if (failure := failure_in_result("", text)) is not None:
+            with suppress(msgspec.MsgspecError):
+                return msgspec.structs.replace(
+                    failure, traceback=msgspec.json.decode(text, type=_DjangoResult).error.traceback
+                )
+            return failure
+    return None
+
+
+async def _audits(reader: Reader, runs: Sequence[TaskSummary]) -> dict[str, list[AuditEntry]]:
+    """A credential that may only look has no access to them, and retention may have just removed a run."""
+    found = {}
+    for run in runs:
+        try:
+            found[run.task_id] = (await reader.client.list_audit(run.task_id)).entries
+        except HTTPError as error:
+            if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+                raise
+    return found

@@ -1,0 +1,276 @@
+"""Lists of the user's tasks. Each place where a task can be is a source, and a page merges the sources.
+
+Every source has its own order and position. So a list is only roughly in the order of time, but going through it skips
+and repeats no task that stays as it is. A source can have many tasks that are not wanted, so a page has a time limit,
+and may then be short.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+from orbit.protocol.celery_names import name_of
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
+from orbit.protocol.http.tasks import TaskState
+from orbit.protocol.json.values import format_time, parse_time
+from receiver.observe.flows import HELD
+from receiver.observe.tasks.reader import SHARED_HANDLERS
+from receiver.observe.tasks.state import NOT_SENT, Place, State, is_replaced
+from receiver.outbox.outcome import State as Sending
+from receiver.outbox.request import valid_time
+from receiver.quarantine.rows import MOST as QUARANTINED_MOST
+from receiver.quarantine.rows import State as Keeping
+
+if TYPE_CHECKING:
+    from receiver.observe.tasks.reader import Reader, Task
+
+SEARCH_S: Final = 1.0
+
+Positions: TypeAlias = Mapping[str, str]
+"""Where each source goes on, by its name. One that is missing is at its end, and an empty text is its start."""
+
+_IN_ORBIT: Final[Mapping[State, Mapping[str, Any]]] = {
+    State.SCHEDULED: {"states": [TaskState.WAITING], "delayed": True},
+    State.WAITING: {"states": [TaskState.WAITING], "delayed": False},
+    State.RUNNING: {"states": [TaskState.LEASED, TaskState.RUNNING]},
+    State.SUCCEEDED: {"states": [TaskState.SUCCEEDED]},
+    State.FAILED: {"states": [TaskState.FAILED]},
+    State.NEEDS_REVIEW: {"states": [TaskState.NEEDS_REVIEW]},
+    State.CANCELLED: {"states": [TaskState.CANCELLED]},
+}
+_IN_OUTBOX: Final[Mapping[State | None, tuple[Sending, ...]]] = {
+    None: (Sending.WAITING, Sending.BLOCKED, Sending.REFUSED, Sending.DISCARDED),
+    State.SCHEDULED: (Sending.WAITING,),
+    State.WAITING: (Sending.WAITING, Sending.BLOCKED),
+    State.FAILED: (Sending.REFUSED,),
+    State.CANCELLED: (Sending.DISCARDED,),
+}
+_WITH_RESULTS: Final = (State.SCHEDULED, State.WAITING, State.RUNNING, State.FAILED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Filter:
+    """The conditions of a list. `flows` says whether the tasks must wait for others, or must not.
+
+    `since` and `until` limit the time at which a task has last changed. With a `place`, only the tasks whose state was
+    decided there are wanted.
+    """
+
+    state: State | None = None
+    name: str = ""
+    queue: str = ""
+    cause: str = ""
+    flows: bool | None = None
+    since: datetime | None = None
+    until: datetime | None = None
+    place: Place | None = None
+
+    def has(self, task: Task) -> bool:
+        """Whether a task meets all conditions."""
+        at = changed_at(task)
+        return (
+            self.state in {None, task.status.state}
+            and self.place in {None, task.status.place}
+            and self.queue in {"", task.queue}
+            and self.cause in {"", task.status.cause}
+            # Orbit counts tasks by the form that their names have there.
+            and (self.name in {"", task.name} or name_of(self.name) == name_of(task.name))
+            and (self.since or at) <= at <= (self.until or at)
+        )
+
+
+class Page(NamedTuple):
+    """Some tasks, and where the list goes on. At its end, `next` is empty."""
+
+    tasks: list[Task]
+    next: Positions
+
+
+class _Batch(NamedTuple):
+    """Tasks of one source, each with the position behind it. `next` is None at the source's end."""
+
+    found: list[tuple[str, Task]]
+    next: str | None
+
+
+_Source: TypeAlias = Callable[[str, int], Awaitable[_Batch]]
+"""Reads about so many tasks from a position."""
+
+
+def changed_at(task: Task) -> datetime:
+    """Return the time by which a task is sorted. That of a scheduled one lies in the future, so it is not used."""
+    facts = task.facts
+    if facts.run is not None:
+        return parse_time(facts.run.task.updated_at, "updated_at")
+    return facts.unsent.entry.created_at.replace(tzinfo=facts.now.tzinfo) if facts.unsent else task.status.at
+
+
+async def page_of(
+    reader: Reader, wanted: Filter, limit: int, positions: Positions | None = None, within_s: float = SEARCH_S
+) -> Page:
+    """Return the first page, or that from `positions`. Raises InvalidValue, and what `Reader` raises."""
+    sources = _sources(reader, wanted)
+    begins = dict.fromkeys(sources, "") if positions is None else {n: at for n, at in positions.items() if n in sources}
+    stop = time.monotonic() + within_s
+    try:
+        async with asyncio.TaskGroup() as group:
+            filling = {
+                name: group.create_task(_fill(sources[name], at, wanted, limit, stop)) for name, at in begins.items()
+            }
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return merged({name: one.result() for name, one in filling.items()}, begins, limit)
+
+
+def merged(batches: Mapping[str, _Batch], begins: Positions, limit: int) -> Page:
+    """Take the newest of the sources' first tasks, again and again. No I/O."""
+    streams = [[(name, position, task) for position, task in batch.found] for name, batch in batches.items()]
+    taken = list(islice(heapq.merge(*streams, key=lambda one: changed_at(one[2]), reverse=True), limit))
+    after = {**begins, **{name: position for name, position, _ in taken}}
+    for name, batch in batches.items():
+        if not batch.found or after[name] == batch.found[-1][0]:
+            if batch.next is None:
+                del after[name]
+            else:
+                after[name] = batch.next
+    # The relay marks a row a moment after Orbit has got its task.
+    sent = {task.facts.run.task.key for _, _, task in taken if task.facts.run}
+    return Page(
+        [task for _, _, task in taken if not (task.facts.unsent and task.facts.unsent.entry.key in sent)], after
+    )
+
+
+async def _fill(source: _Source, begin: str, wanted: Filter, limit: int, stop: float) -> _Batch:
+    found: list[tuple[str, Task]] = []
+    position: str | None = begin
+    most = min(limit, FOUND_MAX)
+    while position is not None and len(found) < limit:
+        batch = await source(position, most)
+        found += [(at, task) for at, task in batch.found if wanted.has(task)]
+        position, most = batch.next, FOUND_MAX
+        if time.monotonic() > stop:
+            break
+    return _Batch(found, position)
+
+
+def _sources(reader: Reader, wanted: Filter) -> dict[str, _Source]:
+    """A task can be in several sources. In a list of one state, it is only taken from that of its `_home`."""
+    if wanted.cause == HELD:
+        return {"held": partial(_held, reader)}
+    sources: dict[str, _Source] = {}
+    if wanted.place in {None, Place.OUTBOX}:
+        states = [one for one in _IN_OUTBOX.get(wanted.state, ()) if wanted.flows in {None, one is Sending.BLOCKED}]
+        for state in states:
+            for number, queue_id in enumerate(reader.outbox.queue_ids):
+                sources[f"{state}{number}"] = partial(_unsent, reader, state, queue_id)
+    if wanted.flows or wanted.cause == NOT_SENT or wanted.place is Place.OUTBOX:
+        return sources
+    for number, conditions in enumerate(_conditions(reader, wanted)):
+        if wanted.state is None:
+            sources[f"orbit{number}"] = partial(_in_orbit, reader, conditions, None)
+            continue
+        if wanted.place is not Place.RESULT:
+            sources[f"orbit{number}"] = partial(_in_orbit, reader, {**conditions, **_IN_ORBIT[wanted.state]}, "orbit")
+        if wanted.state in _WITH_RESULTS:
+            sources[f"results{number}"] = partial(_in_orbit, reader, {**conditions, "unstored": True}, "results")
+    if wanted.state is State.FAILED:
+        sources["quarantined"] = partial(_quarantined, reader)
+    if wanted.state in {State.FAILED, State.CANCELLED, State.WAITING}:
+        sources["given-up"] = partial(_given_up, reader, only_requested=wanted.state is State.WAITING)
+    return sources
+
+
+def _home(task: Task) -> str:
+    if task.status.place is not Place.RESULT:
+        return "orbit"
+    refusal = task.facts.refusal
+    # An open row can be left from an earlier failure of a task that now waits for its own retry.
+    is_current = refusal is not None and (task.status.state is State.FAILED or refusal.state is Keeping.DISCARDED)
+    return "quarantine" if is_current else "results"
+
+
+def _conditions(reader: Reader, wanted: Filter) -> list[dict[str, Any]]:
+    """Let Orbit leave out most of what is not wanted. A name takes two searches, because of the shared handlers."""
+    times = {name: format_time(at) for name, at in (("since", wanted.since), ("until", wanted.until)) if at}
+    if wanted.name:
+        name = name_of(wanted.name)
+        return [times | {"handlers": [name]}, times | {"handlers": list(SHARED_HANDLERS), "task_label": name}]
+    if kinds := reader.queues.kinds_in(wanted.queue)[:KINDS_MAX]:
+        handlers, versions, _ = (sorted(set(column)) for column in zip(*kinds, strict=True))
+        return [times | {"handlers": handlers, "handler_versions": versions}]
+    return [times]
+
+
+async def _in_orbit(reader: Reader, conditions: Mapping[str, Any], home: str | None, at: str, most: int) -> _Batch:
+    page = await reader.search(**conditions, **({"after": at} if at else {}), limit=most)
+    found = [
+        (run.position, task)
+        for run, task in zip(page.tasks, await reader.of_runs(page.tasks), strict=True)
+        if home in {None, _home(task)} and not (task.status.place is Place.ORBIT and is_replaced(run))
+    ]
+    return _Batch(found, page.next or None)
+
+
+async def _unsent(reader: Reader, state: Sending, queue_id: str, at: str, most: int) -> _Batch:
+    rows = await reader.outbox.page(state, queue_id, _pair_in(at), most)
+    own = [one for one in rows if one.entry.queue in reader.outbox.queue_ids and not one.is_machinery]
+    tasks = await reader.of_unsent(own)
+    found = [(_position(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
+    return _Batch(found, _position(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == most else None)
+
+
+async def _held(reader: Reader, at: str, most: int) -> _Batch:
+    keys = sorted(key for key in await reader.flows.held_keys() if key > at)
+    rows = sorted(await reader.outbox.keyed(keys[:most]), key=lambda one: one.entry.key)
+    found = [(row.entry.key, task) for row, task in zip(rows, await reader.of_unsent(rows), strict=True)]
+    return _Batch(found, keys[most - 1] if len(keys) > most else None)
+
+
+async def _quarantined(reader: Reader, at: str, most: int) -> _Batch:
+    """They are sorted by their first failure, because each further try changes the time of the last."""
+    after = _pair_in(at)
+    entries = sorted(
+        (
+            one
+            for one in await reader.quarantine.waiting(2 * QUARANTINED_MOST)
+            if after is None or (one.first_seen_at, one.delivery_id) < after
+        ),
+        key=lambda one: (one.first_seen_at, one.delivery_id),
+        reverse=True,
+    )
+    positions = [_position(one.first_seen_at, one.delivery_id) for one in entries[:most]]
+    return _at_home(positions, await reader.of_refusals(entries[:most]), has_more=len(entries) > most)
+
+
+async def _given_up(reader: Reader, at: str, most: int, *, only_requested: bool) -> _Batch:
+    """Those with a request for a retry come first."""
+    rows = await reader.quarantine.last_discarded(_pair_in(at), most)
+    rows = [(when, one) for when, one in rows if one.is_retry_requested or not only_requested]
+    positions = [_position(when, one.delivery_id) for when, one in rows]
+    return _at_home(positions, await reader.of_refusals([one for _, one in rows]), has_more=len(rows) == most)
+
+
+def _at_home(positions: list[str], tasks: list[Task], *, has_more: bool) -> _Batch:
+    found = [(at, task) for at, task in zip(positions, tasks, strict=True) if _home(task) == "quarantine"]
+    return _Batch(found, positions[-1] if has_more else None)
+
+
+def _position(at: datetime, name: str) -> str:
+    return f"{valid_time(at).isoformat()} {name}"
+
+
+def _pair_in(position: str) -> tuple[datetime, str] | None:
+    at, _, name = position.partition(" ")
+    try:
+        return (datetime.fromisoformat(at).replace(tzinfo=None), name) if position else None
+    except ValueError:
+        raise InvalidValue("The position", "must be that of an earlier page") from None

@@ -1,0 +1,62 @@
+"""The queues as the application names them, such as Celery's. Orbit has the kinds of tasks in each from the workers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.celery import ANNOUNCEMENTS
+from receiver.observe.waiting import UNKNOWN
+
+if TYPE_CHECKING:
+    from orbit.protocol.http.tasks import Queue
+    from orbit.protocol.http.workers import WorkerList, WorkerRecord
+
+PAUSED: Final = "Its queue is paused."
+NO_WORKER: Final = "No worker serves its queue."
+
+
+class Kind(NamedTuple):
+    """What a worker asks Orbit for."""
+
+    handler: str
+    handler_version: str
+    payload_version: str
+
+
+class Queues:
+    """What Orbit has said about the queues and the workers. No I/O."""
+
+    def __init__(self, listed: WorkerList, queue: Queue) -> None:
+        self.workers = listed.workers
+        self.is_all_paused = queue.paused
+        self.paused = frozenset(queue.paused_names or ())
+        self._names = {
+            Kind(one.handler, one.handler_version, one.payload_version): name
+            for name, kinds in listed.queue_names.items()
+            for one in kinds
+        }
+        self.names = sorted(listed.queue_names.keys() | self.paused)
+
+    def name_of(self, kind: Kind) -> str:
+        """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
+        return self._names.get(kind, UNKNOWN)
+
+    def kinds_in(self, name: str) -> list[Kind]:
+        """Return the kinds of the user's tasks in a queue."""
+        return [kind for kind, own in self._names.items() if own == name and kind.handler not in ANNOUNCEMENTS]
+
+    def workers_of(self, name: str) -> list[WorkerRecord]:
+        """Return the workers that say that they take tasks from a queue."""
+        return [one for one in self.workers if name in one.queue_names and not one.draining]
+
+    def is_unserved(self, name: str) -> bool:
+        """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
+        return not self.workers_of(name) and all(one.queue_names for one in self.workers if not one.draining)
+
+    def obstacle_in(self, name: str) -> str | None:
+        """Say why the tasks of a queue do not start, if it is not just that the workers are busy."""
+        if self.is_all_paused or name in self.paused:
+            return PAUSED
+        if not self.is_unserved(name):
+            return None
+        return "No worker knows a task with this name." if name == UNKNOWN and self.workers else NO_WORKER

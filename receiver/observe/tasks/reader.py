@@ -1,0 +1,266 @@
+"""Gather what the places know of some tasks, with a few statements for all of them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import msgspec
+
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
+from orbit.protocol.http.search import SearchTasks
+from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
+from orbit.protocol.json.values import parse_time
+from receiver.django.task_results import HANDLER as DJANGO_HANDLER
+from receiver.flows.reading import Flows
+from receiver.inbox import view_sql
+from receiver.inbox.access import Rows
+from receiver.inbox.event_sql import NOW
+from receiver.inbox.queries import Queries
+from receiver.observe.find import Told
+from receiver.observe.tasks.queues import Kind, Queues
+from receiver.observe.tasks.state import Facts, Status, status_for
+from receiver.observe.tasks.unsent import UnsentTasks
+from receiver.outbox.outcome import State as Sending
+from receiver.outbox.revocations import Target, target
+from receiver.quarantine.listing import Listing
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.protocol.http.celery import CeleryCall
+    from orbit.protocol.http.search import FoundTask, FoundTasks
+    from orbit.sdk import OrbitClient
+    from receiver.observe.tasks.unsent import Unsent
+    from receiver.quarantine.rows import Entry
+    from receiver.settings import ConsumeSettings
+
+ANSWER_S: Final = 3.0
+SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_HANDLER)
+"""These run calls of any task, whose name is in a label."""
+RUN: Final = "run:"
+KEY: Final = "key:"
+DELIVERY: Final = "delivery:"
+REFS: Final = (RUN, KEY, DELIVERY)
+"""The beginnings of a task's `ref`."""
+
+_REVOCATION_REACH: Final = timedelta(hours=3)
+"""Celery's default for how long a revoked id stays revoked."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Task:
+    """One of the user's tasks, by its last run.
+
+    `id` is what the application knows it by: Celery's id, or else its key. `ref` names exactly this run, so that a
+    button on an old page cannot change a later one.
+    """
+
+    ref: str
+    id: str
+    name: str
+    arguments: str
+    queue: str
+    labels: Mapping[str, str]
+    call: CeleryCall | None
+    status: Status
+    facts: Facts
+
+    @property
+    def is_machinery(self) -> bool:
+        """Whether this run only tells Celery of another task's end, and needs nobody."""
+        run = self.facts.run
+        return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
+
+
+@dataclass(frozen=True, slots=True)
+class _Sent:
+    """What was submitted, from whichever place has it."""
+
+    ref: str
+    key: str
+    kind: Kind
+    labels: Mapping[str, str]
+    call: CeleryCall | None
+
+    @property
+    def target(self) -> Target:
+        is_celery = self.kind.payload_version == PAYLOAD_VERSION
+        return target("id", self.labels.get(ID_LABEL, "")) if is_celery else target("key", self.key)
+
+
+class Reader:
+    """Reads the tasks of one receiver, for one page or command.
+
+    The methods raise OrbitError and NotCommitted, and are safe to cancel.
+    """
+
+    def __init__(
+        self, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool, queues: Queues, now: datetime
+    ) -> None:
+        self.settings, self.client, self.lanes, self.queues, self.now = settings, client, lanes, queues, now
+        queue_id = settings.credentials.queue_id
+        self.outbox = UnsentTasks(lanes, queue_id, ANSWER_S)
+        self.flows = Flows(lanes, queue_id, budget_s=ANSWER_S)
+        self.quarantine = Listing(lanes, **settings.scope)
+        self.inbox = Queries(lanes, **settings.scope, budget_s=ANSWER_S)
+        self._rows = Rows(lanes, settings.scope, ANSWER_S)
+
+    @classmethod
+    async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
+        """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
+        ((now,),) = await Rows(lanes, {}, ANSWER_S).fetch(NOW)
+        workers, page = await client.list_workers(), await client.list_queues()
+        queue = next(one for one in page.queues if one.queue_id == settings.credentials.queue_id)
+        return cls(settings, client, lanes, Queues(workers, queue), now.replace(tzinfo=UTC))
+
+    async def search(self, **conditions: Any) -> FoundTasks:
+        """Ask Orbit with the members of `SearchTasks`."""
+        return await self.client.search_tasks(SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
+
+    async def runs(self, task_ids: Sequence[str]) -> list[FoundTask]:
+        """Return the runs with these ids that Orbit has."""
+        return (await self.search(task_ids=list(task_ids), limit=len(task_ids))).tasks if task_ids else []
+
+    async def by_refs(self, refs: Sequence[str]) -> list[Task]:
+        """Return those of the tasks that still exist. A row of the outbox can have become a run in Orbit since."""
+        ids, keys, deliveries = ([one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REFS)
+        rows = await self.outbox.keyed(keys)
+        sent = [one.entry.task_id for one in rows if one.entry.state == Sending.SUBMITTED and one.entry.task_id]
+        return [
+            *await self.of_runs(await self.runs(list(dict.fromkeys([*ids, *sent])))),
+            *await self.of_unsent([one for one in rows if one.entry.state != Sending.SUBMITTED]),
+            *await self.of_refusals(await self.quarantine.unstored(deliveries)),
+        ]
+
+    async def of_runs(self, runs: Sequence[FoundTask]) -> list[Task]:
+        """Return the tasks of runs in Orbit, in the same order."""
+        deliveries = {one.task.task_id: one.delivery for one in runs if one.delivery}
+        unacknowledged = [task_id for task_id, one in deliveries.items() if one.state is not DeliveryState.ACKED]
+        entries = await self.quarantine.unstored([one.delivery_id for one in deliveries.values()])
+        refusals = {one.task_id: one for one in entries}
+        views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
+        stored_versions = {task_id: version for task_id, version, *_ in views}
+        sent = [_sent_in_orbit(one) for one in runs]
+        waiting = [what.target for what, one in zip(sent, runs, strict=True) if one.task.state is TaskState.WAITING]
+        revoked_at = await self.outbox.revoked_at(waiting)
+        tasks = []
+        for what, run in zip(sent, runs, strict=True):
+            task_id, created_at = run.task.task_id, parse_time(run.task.created_at, "created_at")
+            refusal = refusals.get(task_id)
+            facts = Facts(
+                run=run,
+                refusal=refusal,
+                is_stored=refusal is None and stored_versions.get(task_id, 0) >= int(run.task.version),
+                is_revoked=run.task.state not in OVER and _is_covered(what, created_at, revoked_at),
+                now=self.now,
+            )
+            tasks.append(self._task(what, facts))
+        return tasks
+
+    async def of_unsent(self, rows: Sequence[Unsent]) -> list[Task]:
+        """Return the tasks of rows in the outbox, in the same order."""
+        blocked = [one.entry.key for one in rows if one.entry.state == Sending.BLOCKED]
+        flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
+        sent = [_sent_in_outbox(one) for one in rows]
+        revoked_at = await self.outbox.revoked_at([one.target for one in sent])
+        return [
+            self._task(
+                what,
+                Facts(
+                    unsent=row,
+                    flow=flows.get((row.entry.key, row.entry.queue_id)),
+                    is_revoked=_is_covered(what, row.entry.created_at.replace(tzinfo=UTC), revoked_at),
+                    now=self.now,
+                ),
+            )
+            for what, row in zip(sent, rows, strict=True)
+        ]
+
+    async def of_refusals(self, entries: Sequence[Entry]) -> list[Task]:
+        """Return the tasks of results in the quarantine, in the same order. Orbit may have removed them."""
+        runs = {one.task.task_id: one for one in await self.runs([one.task_id for one in entries if one.task_id])}
+        events = await self.quarantine.outlines([one.delivery_id for one in entries if one.task_id not in runs])
+        tasks = []
+        for entry in entries:
+            run, ref = runs.get(entry.task_id or ""), f"{DELIVERY}{entry.delivery_id}"
+            what = _sent_in_orbit(run) if run else _sent_in_event(ref, events.get(entry.delivery_id, ""))
+            tasks.append(self._task(replace(what, ref=ref), Facts(run=run, refusal=entry, now=self.now)))
+        return tasks
+
+    def of_stored(self, told: Told) -> Task:
+        """Return a task of which only the inbox still knows."""
+        what = _Sent(f"{RUN}{told.task_id}", told.key, Kind(told.handler, "", ""), told.labels, None)
+        return self._task(what, Facts(stored=told, now=self.now))
+
+    def _task(self, what: _Sent, facts: Facts) -> Task:
+        queue = self.queues.name_of(what.kind)
+        facts = replace(facts, obstacle=self.queues.obstacle_in(queue))
+        is_celery = what.call is not None or facts.stored is not None
+        return Task(
+            ref=what.ref,
+            id=(is_celery and what.labels.get(ID_LABEL)) or what.key or what.ref.partition(":")[2],
+            name=name_in(what.kind.handler, what.labels, what.call),
+            arguments=arguments_of(what.call),
+            queue=queue,
+            labels=what.labels,
+            call=what.call,
+            status=status_for(facts),
+            facts=facts,
+        )
+
+
+def name_in(handler: str, labels: Mapping[str, str], call: CeleryCall | None) -> str:
+    """Return the name that a task has in the application's code. No I/O."""
+    if call is not None and call.name:
+        return call.name
+    return labels.get(TASK_LABEL, handler) if handler in SHARED_HANDLERS else handler
+
+
+def arguments_of(call: CeleryCall | None) -> str:
+    """Return the arguments as Celery shows them, which respects what their sender has hidden. No I/O."""
+    if call is None:
+        return ""
+    return " ".join(one for one in (call.argsrepr, call.kwargsrepr) if one not in {"", "()", "[]", "{}"})
+
+
+def _is_covered(what: _Sent, created_at: datetime, revoked_at: Mapping[Target, datetime]) -> bool:
+    reach = _REVOCATION_REACH if what.target.kind == "id" else timedelta(0)
+    return what.target in revoked_at and created_at - revoked_at[what.target] <= reach
+
+
+def _sent_in_orbit(run: FoundTask) -> _Sent:
+    task = run.task
+    kind = Kind(task.handler, task.handler_version, task.payload_version)
+    return _Sent(f"{RUN}{task.task_id}", task.key or "", kind, task.labels, run.call or None)
+
+
+def _sent_in_outbox(row: Unsent) -> _Sent:
+    kind = Kind(row.entry.handler, row.handler_version, row.payload_version)
+    return _Sent(f"{KEY}{row.entry.key}", row.entry.key, kind, row.labels, row.call)
+
+
+class _HandedBack(msgspec.Struct):
+    payload: msgspec.Raw = msgspec.Raw()
+
+
+class _Event(msgspec.Struct):
+    result: _HandedBack = msgspec.field(default_factory=_HandedBack)
+
+
+def _sent_in_event(ref: str, text: str) -> _Sent:
+    """The event of an `exactly_once` task has its payload. An event has no versions, but most tasks have the first."""
+    try:
+        told = msgspec.json.decode(text, type=Told)
+    except (msgspec.MsgspecError, RecursionError):
+        told = Told(handler="(unreadable)")
+    try:
+        call = call_in(bytes(msgspec.json.decode(text, type=_Event).result.payload).decode())
+    except (msgspec.MsgspecError, RecursionError):
+        call = call_in("")
+    kind = Kind(told.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
+    return _Sent(ref, told.key, kind, told.labels, call if call.name else None)

@@ -1,0 +1,212 @@
+"""What needs a person, how the queues stand, and one verdict on all of it, for the first page and `status`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.http.due import COUNTED
+from orbit.protocol.http.tasks import TaskState
+from orbit.protocol.json.values import parse_time
+from receiver.observe.flows import HELD
+from receiver.observe.tasks.lists import Filter, page_of
+from receiver.observe.tasks.queues import Kind
+from receiver.observe.tasks.reader import SHARED_HANDLERS
+from receiver.observe.tasks.state import Action, Place, State
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from datetime import datetime
+
+    from orbit.page.problem import Problem
+    from orbit.protocol.http.causes import TaskCauses
+    from orbit.protocol.http.search import TaskFigures
+    from receiver.observe.tasks.lists import Page
+    from receiver.observe.tasks.queues import Queues
+    from receiver.observe.tasks.reader import Reader
+
+READ_MOST: Final = 200
+"""Tasks that Orbit cannot count are read one by one, so many of each sort."""
+
+_UNFINISHED: Final = (State.WAITING, State.SCHEDULED, State.RUNNING)
+_NEEDY: Final = (
+    Filter(state=State.FAILED, place=Place.RESULT),
+    Filter(state=State.FAILED, place=Place.OUTBOX),
+    Filter(cause=HELD),
+)
+_UNCOUNTED: Final = (
+    *(Filter(state=state, place=Place.OUTBOX, flows=False) for state in (State.WAITING, State.SCHEDULED)),
+    *(Filter(state=state, place=Place.RESULT) for state in _UNFINISHED),
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Group:
+    """The tasks with one name, state and cause. With `is_capped`, there can be more. A `name` can be empty."""
+
+    state: State
+    name: str
+    cause: str
+    count: int
+    newest_at: datetime
+    actions: tuple[Action, ...]
+    place: Place
+    is_urgent: bool
+    is_capped: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueFigures:
+    """The tasks of a queue that have not ended, apart from those that wait for others. `capped` names counts."""
+
+    name: str
+    waiting: int = 0
+    scheduled: int = 0
+    running: int = 0
+    waiting_since: datetime | None = None
+    capped: frozenset[State] = frozenset()
+
+
+class Summary(NamedTuple):
+    """The groups, the most urgent first, and the queues. `unserved` are those whose tasks wait without a worker."""
+
+    groups: list[Group]
+    queues: list[QueueFigures]
+    unserved: list[str]
+    figures: TaskFigures
+
+
+class Level(StrEnum):
+    """How things stand. Only PROBLEM makes `status` exit with 1."""
+
+    GOOD = "good"
+    ATTENTION = "attention"
+    PROBLEM = "problem"
+
+
+class Verdict(NamedTuple):
+    """One sentence about everything. `problems` are those that no group of tasks stands for."""
+
+    level: Level
+    sentence: str
+    problems: list[Problem]
+
+
+async def summary_of(reader: Reader) -> Summary:
+    """Read the summary. Raises what `Reader` raises."""
+    causes, figures = await reader.client.list_task_causes(), await reader.client.get_task_figures()
+    needy = [await page_of(reader, wanted, READ_MOST) for wanted in _NEEDY]
+    unfinished = [await page_of(reader, wanted, READ_MOST) for wanted in _UNCOUNTED]
+    groups = [*groups_in(causes), *(one for page in needy for one in groups_of(page))]
+    groups.sort(key=lambda one: (not one.is_urgent, one.cause != HELD, -one.count, one.name, one.cause))
+    queues = queue_figures(reader.queues, figures, unfinished)
+    is_stopped = reader.queues.is_all_paused
+    unserved = [
+        one.name
+        for one in queues
+        if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
+    ]
+    return Summary(groups, queues, unserved, figures)
+
+
+def groups_in(causes: TaskCauses) -> list[Group]:
+    """Return the groups that Orbit has counted. It does not know the names behind all handlers. No I/O."""
+    return [
+        Group(
+            state=State.NEEDS_REVIEW if is_review else State.FAILED,
+            name="" if one.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else one.handler,
+            cause=one.cause,
+            count=one.open,
+            newest_at=parse_time(one.newest_at, "newest_at"),
+            actions=(Action.RETRY, Action.RESOLVE) if is_review else (Action.RETRY,),
+            place=Place.ORBIT,
+            is_urgent=is_review,
+            is_capped=one.state in causes.incomplete,
+        )
+        for one in causes.causes
+        if one.open
+        for is_review in [one.state is TaskState.NEEDS_REVIEW]
+    ]
+
+
+def groups_of(page: Page) -> list[Group]:
+    """Count the tasks of a page. No I/O."""
+    groups: dict[tuple[str, str, bool], Group] = {}
+    for task in page.tasks:
+        status = task.status
+        first = Group(
+            state=status.state,
+            name=task.name,
+            cause=status.cause,
+            count=0,
+            newest_at=status.at,
+            actions=status.actions,
+            place=status.place,
+            is_urgent=status.is_urgent,
+            is_capped=bool(page.next),
+        )
+        before = groups.get(key := (task.name, status.cause, status.is_urgent), first)
+        groups[key] = replace(before, count=before.count + 1, newest_at=max(before.newest_at, status.at))
+    return list(groups.values())
+
+
+def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -> list[QueueFigures]:
+    """Add up Orbit's counts, and the tasks that Orbit has not got yet or takes for ended. No I/O."""
+    counts: Counter[tuple[str, State]] = Counter()
+    capped: set[tuple[str, State]] = set()
+    since: dict[str, list[datetime]] = {}
+    for one in figures.kinds:
+        if one.handler in ANNOUNCEMENTS:
+            continue
+        name = queues.name_of(Kind(one.handler, one.handler_version, one.payload_version))
+        for state, count in zip(_UNFINISHED, (one.due, one.delayed, one.running), strict=True):
+            counts[name, state] += count
+            capped |= {(name, state)} if count >= COUNTED else set()
+        if one.due_since:
+            since.setdefault(name, []).append(parse_time(one.due_since, "due_since"))
+    for page in pages:
+        for task in page.tasks:
+            counts[task.queue, task.status.state] += 1
+            capped |= {(task.queue, task.status.state)} if page.next else set()
+            if task.status.state is State.WAITING:
+                since.setdefault(task.queue, []).append(task.status.at)
+    return [
+        QueueFigures(
+            name=name,
+            waiting=counts[name, State.WAITING],
+            scheduled=counts[name, State.SCHEDULED],
+            running=counts[name, State.RUNNING],
+            waiting_since=min(since.get(name, ()), default=None),
+            capped=frozenset(state for own, state in capped if own == name),
+        )
+        for name in sorted({*queues.names, *(name for name, _ in +counts)})
+    ]
+
+
+def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
+    """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
+    groups = summary.groups if summary else []
+    urgent = [one for one in groups if one.is_urgent]
+    listed = {HELD if one.cause == HELD else one.place.value for one in urgent}
+    others = [one for one in problems if one.tasks not in listed]
+    parts = []
+    if others:
+        parts.append("there is 1 problem" if len(others) == 1 else f"there are {len(others):,} problems")
+    if urgent:
+        parts.append(f"{_tasks(urgent, 'needs', 'need')} a person")
+    if summary and summary.unserved:
+        parts.append(f"no worker serves {', '.join(summary.unserved)}")
+    if not parts and (failed := [one for one in groups if one.state is State.FAILED]):
+        parts.append(f"the system works, but {_tasks(failed, 'has', 'have')} failed")
+    level = Level.PROBLEM if problems else Level.ATTENTION if parts else Level.GOOD
+    sentence = ", and ".join(parts) or "everything works"
+    return Verdict(level, sentence[0].upper() + sentence[1:], others)
+
+
+def _tasks(groups: Sequence[Group], one_does: str, several_do: str) -> str:
+    count = sum(one.count for one in groups)
+    least = "at least " if any(one.is_capped for one in groups) else ""
+    return f"{least}1 task {one_does}" if count == 1 else f"{least}{count:,} tasks {several_do}"

@@ -1,0 +1,138 @@
+"""The tasks in the outbox, with what their requests say of them, and the revocations of tasks that have not started."""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_time
+from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.outbox.outcome import State
+from receiver.outbox.request import NO_QUEUE
+from receiver.outbox.revocations import Target
+from receiver.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.protocol.http.celery import CeleryCall
+
+SEARCHED: Final = 10_000
+"""Celery's ids have no index here, so they are only searched among so many of the newest rows."""
+_SMALL_BYTES: Final = 8192
+
+# The keys of `after` can follow the request in its column. Of a large one, the arguments are left out.
+_REQUEST: Final = "CONVERT(LEFT(CAST(request AS BINARY), request_bytes) USING utf8mb4)"
+_SHORTENED: Final = (
+    f"CAST(IF(request_bytes <= {_SMALL_BYTES}, {_REQUEST}, IF(JSON_VALID({_REQUEST}), JSON_REMOVE({_REQUEST},"
+    f""" IF(LOCATE('"payload_version":"{PAYLOAD_VERSION}"', request), '$.payload.body', '$.payload')), ''))"""
+    " AS BINARY)"
+)
+_OWN: Final = "queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
+_BY_STATE: Final = (
+    "SELECT operation_key, queue_id, due_at FROM receiver_outbox FORCE INDEX (by_state)"
+    " WHERE state = $state AND queue_id = $of_queue"
+)
+_WITH_ROWS: Final = "STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id, due_at)"
+
+PAGE: Final = sql(
+    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
+    " AND ($at IS NULL OR due_at < $at OR due_at = $at AND operation_key < $key)"
+    f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_WITH_ROWS}"
+    " ORDER BY due_at DESC, operation_key DESC"
+)
+KEYED: Final = sql(
+    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    f" WHERE operation_key IN ($keys) AND {_OWN}"
+)
+WITH_TEXT: Final = sql(
+    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE} ORDER BY due_at DESC LIMIT {SEARCHED})"
+    f" AS newest {_WITH_ROWS} WHERE LOCATE($member, request) ORDER BY due_at DESC LIMIT 20"
+)
+REVOKED: Final = sql(
+    "SELECT kind, target, MAX(revoked_at) FROM receiver_revocations WHERE kind IN ('id', 'key')"
+    " AND target IN ($targets) AND queue_id IN ($queue_id, '') GROUP BY kind, target"
+)
+
+
+class _Request(msgspec.Struct):
+    """Each member has a default, because somebody may have damaged the row."""
+
+    handler_version: str = ""
+    payload_version: str = ""
+    payload: msgspec.Raw = msgspec.Raw()
+    labels: dict[str, str] = {}
+    delay_ms: int = 0
+    not_before: str = ""
+
+
+class Unsent(NamedTuple):
+    """A row of the outbox. `due_at` is when its task may start."""
+
+    entry: Entry
+    handler_version: str
+    payload_version: str
+    labels: dict[str, str]
+    call: CeleryCall | None
+    due_at: datetime
+
+    @property
+    def is_machinery(self) -> bool:
+        """Whether it only tells Celery of another task's end. One that waits for a chord stands for its callback."""
+        return self.entry.handler in ANNOUNCEMENTS and self.entry.state in {State.WAITING, State.SUBMITTED}
+
+
+class UnsentTasks:
+    """Reads the rows of one queue. The methods raise NotCommitted, and are safe to cancel."""
+
+    def __init__(self, lanes: Lane | LanePool, queue_id: str, budget_s: float) -> None:
+        self._rows = Rows(lanes, {"queue_id": queue_id}, budget_s)
+        self.queue_ids = (queue_id, NO_QUEUE)
+        """The values that the column `queue_id` has in this queue's rows."""
+
+    async def page(self, state: State, of_queue: str, after: tuple[datetime, str] | None, most: int) -> list[Unsent]:
+        """Return the rows that follow a `due_at` and a key, backwards. Roughly, the newest are first."""
+        at, key = after or (None, "")
+        reading = self._rows.fetch(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
+        return [_unsent(*row) for row in await if_migrated(reading) or ()]
+
+    async def keyed(self, keys: Sequence[str]) -> list[Unsent]:
+        """Return the rows with these keys, in any state."""
+        return [_unsent(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
+
+    async def with_celery_id(self, celery_id: str) -> Unsent | None:
+        """Return a row that waits, or was refused or given up, and whose task has this id."""
+        member = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
+        for state in (State.WAITING, State.REFUSED, State.DISCARDED):
+            for of_queue in self.queue_ids:
+                reading = self._rows.fetch(WITH_TEXT, state=state.value, of_queue=of_queue, member=member)
+                for one in await self.keyed([key for (key,) in await if_migrated(reading) or ()]):
+                    if one.labels.get(ID_LABEL) == celery_id and not one.is_machinery:
+                        return one
+        return None
+
+    async def revoked_at(self, targets: Collection[Target]) -> dict[Target, datetime]:
+        """Return when each of these was last revoked, if it was."""
+        rows = await if_migrated(self._rows.fetch(REVOKED, targets=[one.text for one in targets]))
+        return {Target(kind, text): at.replace(tzinfo=UTC) for kind, text, at in rows or ()}
+
+
+def _unsent(text: bytes | None, *columns: Any) -> Unsent:
+    entry = entry_of(*(one.decode(errors="replace") if isinstance(one, bytes) else one for one in columns))
+    created_at = entry.created_at.replace(tzinfo=UTC)
+    try:
+        request = msgspec.json.decode(text or b"", type=_Request)
+        delayed = created_at + timedelta(milliseconds=request.delay_ms)
+        due_at = max(created_at, parse_time(request.not_before, "not_before")) if request.not_before else delayed
+    except (msgspec.MsgspecError, InvalidValue, OverflowError, RecursionError, UnicodeError):
+        request, due_at = _Request(), created_at
+    is_celery = request.payload_version == PAYLOAD_VERSION
+    call = call_in(bytes(request.payload).decode(errors="replace")) if is_celery else None
+    return Unsent(entry, request.handler_version, request.payload_version, request.labels, call, due_at)

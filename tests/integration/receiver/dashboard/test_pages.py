@@ -1,0 +1,175 @@
+"""What the dashboard shows of real tasks, and what its buttons do."""
+
+import asyncio
+
+import pytest
+from celery import chord
+
+from receiver.commands.status import collect
+from receiver.dashboard import decisions
+from receiver.observe.tasks.state import Place, State
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
+from tests.support.receiver.troubled_jobs import charge, credit, debit, echo, hand_over, mail, ship, step
+
+# ruff: noqa: F811 - the fixture
+
+MARKUP = '<img src=x onerror="alert(1)">'
+
+
+async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk, ran):
+    members = [echo.s(1).set(task_id="good"), charge.s(MARKUP).set(task_id="member")]
+    await desk.send(
+        chord(members, echo.s().set(task_id="callback")),
+        replaced=hand_over.s("word"),
+        review=ship.s(7),
+        body=credit.s("body"),
+        final=debit.s("final"),
+        later=echo.s(2).set(countdown=3600),
+        letter=mail.s("ann"),
+    )
+    await desk.commit(step.statement("broken", key="a"), step.statement("held", key="b", after=["a"]))
+    before = ["a", "b", "body", "callback", "final", "good", "later", "letter", "member", "replaced", "review"]
+    assert sorted(await desk.listed()) == before, "all are in the outbox"
+
+    async with desk.working("-Q", "celery,default"):
+        await desk.until(member="failed", review="needs_review", body="failed", final="failed", a="needs_review")
+        await eventually(lambda: desk.listed(cause="held"), lambda ids: sorted(ids) == ["b", "callback"])
+        await eventually(lambda: desk.listed(state=State.SUCCEEDED), lambda ids: sorted(ids) == ["good", "replaced"])
+        await eventually(lambda: desk.task("final"), lambda one: not one.status.is_urgent)
+        assert {state.value: sorted(await desk.listed(state=state, limit=2)) for state in State} == {
+            "scheduled": ["later"],
+            "waiting": ["b", "callback", "letter"],
+            "running": [],
+            "succeeded": ["good", "replaced"],
+            "failed": ["body", "final", "member"],
+            "needs_review": ["a", "review"],
+            "cancelled": [],
+        }
+        assert sorted(await desk.listed(limit=3)) == before
+        assert (await desk.listed(queue="mail"), await desk.listed(name="shop.charge")) == (["letter"], ["member"])
+
+        first, status = await desk.open("./"), await collect(desk.settings, None)
+        assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves mail"
+        assert (bool(status["problems"]), "verdict problem" in first.html) == (True, True)
+        answer = await ran.one("tasks", "--json", variables=desk.variables)
+        assert sorted(one["id"] for one in answer.objects) == [
+            "a",
+            "b",
+            "body",
+            "callback",
+            "final",
+            "member",
+            "review",
+        ]
+
+        for href in ("./", "list", "list?state=failed", "list?flows=only", "workers", "task?id=member"):
+            page = await desk.open(href)
+            assert (page.status, "celery.announce" in page.html, MARKUP in page.html) == (200, False, False), href
+        for wanted in (f"('{MARKUP}',)", "ConnectionError: no answer", "in charge", "one@shop", "Asked for a retry"):
+            assert wanted in page.text
+        assert "LookupError: no wallet body" in (await desk.open("task?id=body")).text
+
+        desk.broken.unlink()
+        question = await desk.open(first.link("Retry shop.ship"))
+        assert "1 task may already have had an effect" in question.text
+        await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", note="it has left the house")
+        for name in ("credit", "debit"):
+            assert "1 task was retried" in (await desk.press(first.link(f"Retry shop.{name}"))).text
+        for flow in ("callback", "b"):
+            await desk.press((await desk.open(f"task?id={flow}")).link("Retry"))
+        await desk.until(**dict.fromkeys(("review", "body", "final", "member", "callback", "a", "b"), "succeeded"))
+        assert "Resolved as succeeded it has left the house alice" in (await desk.open("task?id=review")).text
+        assert "Retried alice" in (await desk.open("task?id=member")).text
+        assert (await desk.notes(), sorted(await desk.listed())) == (["body", "final"], before)
+        assert (await desk.open("./")).title == "No worker serves mail"
+
+
+async def test_a_double_click_acts_once(desk, api):
+    await desk.send(failing=charge.s(1))
+    async with desk.working():
+        await desk.until(failing="failed")
+        desk.broken.unlink()
+        for href in ((await desk.open("task?id=failing")).link("Retry"), "run?name=shop.tidy"):
+            question = await desk.open(href)
+            await asyncio.gather(*(desk.open(question.action, question.form) for _ in range(2)))
+            await desk.open(question.action, question.form)
+        await desk.until(failing="succeeded")
+    async with desk.reading() as reader:
+        runs = (await reader.client.get_celery_history("failing")).tasks
+    assert ([bool(one.retry_of) for one in runs], len(await desk.listed(name="shop.tidy"))) == ([False, False, True], 1)
+
+
+@pytest.mark.long
+async def test_a_flood_is_paused_and_cancelled_step_by_step(desk, monkeypatch):
+    monkeypatch.setattr(decisions, "BATCH", 4)
+    async with desk.working():
+        await desk.press((await desk.open("./")).link("Pause mail"))
+        await desk.send(**{f"flood{number}": mail.s(number) for number in range(10)}, other=echo.s(1))
+        await desk.until(other="succeeded")
+        await eventually(lambda: desk.listed(queue="mail", place=Place.ORBIT), lambda ids: len(ids) == 10)
+        listed = await desk.open((await desk.open("./")).link("10"))
+        page = await desk.open(listed.link("Cancel all"))
+        assert "Cancel 10 tasks?" in page.text
+        await desk.send(newer=mail.s("wanted"))
+
+        monkeypatch.setattr(decisions, "STEP_S", 0)
+        seen = []
+        while "confirmed" in page.form:
+            page = await desk.open(page.action, page.form)
+            seen.append(page.form.get("changed"))
+        assert (seen, "10 tasks were cancelled" in page.text) == (["4", "8", None], True)
+        await desk.press((await desk.open("./")).link("Resume mail"))
+        await desk.until(newer="succeeded")
+    assert (len(await desk.listed(state=State.CANCELLED)), await desk.listed(state=State.WAITING)) == (10, [])
+
+
+@pytest.mark.long
+async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_failed_has_no_effect(desk):
+    await desk.send(unsent=credit.s("unsent"), body=credit.s("body"))
+    await desk.commit(step.statement("x", key="a", delay_s=3600), step.statement("y", key="b", after=["a"]))
+    await desk.commit(step.statement("z", key="c", after=["a"]))
+    for text in ("unsent", "b"):
+        await desk.press((await desk.open(f"task?id={text}")).link("Cancel…"))
+    await desk.press((await desk.open("task?id=c")).link("Start"))
+    async with desk.working():
+        await desk.until(unsent="cancelled", b="cancelled", c="succeeded", body="failed", a="scheduled")
+        await desk.press((await desk.open("task?id=body")).link("Cancel"))
+        await desk.until(body="cancelled")
+        await eventually(lambda: desk.open("./"), lambda page: page.title == "Everything works")
+    assert (await desk.notes(), sorted(await desk.listed(state=State.CANCELLED))) == ([], ["b", "body", "unsent"])
+
+
+async def test_who_may_only_look_gets_no_button_and_changes_nothing(desk):
+    await desk.send(one=echo.s(1))
+    question = await desk.open((await desk.open("task?id=one")).link("Cancel"))
+    for href in ("./", "list?state=waiting", "task?id=one"):
+        page = await desk.open(href, may_change=False)
+        assert ([href for _, href in page.links if href.startswith(("change", "queue"))], page.form) == ([], {})
+    assert (await desk.open(question.action, question.form, may_change=False)).status == 403
+    assert (await desk.open("change?" + "&".join(map("=".join, question.form.items())))).status == 200, "only asks"
+    assert not (await desk.task("one")).facts.is_revoked
+
+
+async def test_wrong_input_gets_a_page(desk):
+    statuses = {
+        "nothing": 404,
+        "task?id=none": 404,
+        "task?id=run:0": 404,
+        "task?id=key:%C3%A4": 404,
+        "task?id=": 400,
+        "list?state=lost": 400,
+        "list?since=yesterday": 400,
+        "list?from=[": 400,
+        'list?from={"orbit0":"x"}': 400,
+        'list?from={"waiting0":"x"}': 400,
+        "list?name=%F0%9F%92%A5&queue=%27&cause=%25&since=9999-12-31T23:59:59Z": 200,
+        "change?do=retry": 400,
+        "change?do=burn&all=on": 400,
+        "change?do=retry&all=on": 200,
+        "queue?name=none&do=pause": 400,
+        "run?name=none": 404,
+        "schedules": 200,
+        "machinery": 200,
+    }
+    assert {href: (await desk.open(href)).status for href in statuses} == statuses
