@@ -97,7 +97,7 @@ async def _explain_refusal(client: OrbitClient, error: HTTPError, queue_name: st
     try:
         known = ", ".join((await client.list_workers()).queue_names)
     except HTTPError as unlisted:
-        if unlisted.code == ErrorCode.UNSUPPORTED_PROTOCOL:
+        if unlisted.code == ErrorCode.NOT_FOUND:
             raise Failed("Orbit's node is too old to pause a queue name; upgrade it") from None
         return
     if error.code == ErrorCode.NOT_FOUND:

@@ -331,9 +331,9 @@ class OrbitClient(ScheduleMethods):
     async def list_workers(self) -> WorkerList:
         """Return the workers of the credential's queue, and the application's queue names. Safe to repeat.
 
-        A node older than 0.7.0 refuses this as UNSUPPORTED_PROTOCOL.
+        A node older than 0.7.0 refuses this as NOT_FOUND.
         """
-        return await self._http.call("GET", "/v1/workers", WorkerList)
+        return await self._http.call("GET", "/v1/worker-list", WorkerList)
 
     async def pause_queue(self, queue_id: str, *, queue_name: str | None = None) -> Queue:
         """Give workers no more tasks from a queue. Tasks that they already have go on. Safe to repeat.

@@ -36,7 +36,7 @@ from receiver.dashboard.fields import (
 from receiver.explanations import sentence
 from receiver.observe.tasks.history import is_ref
 from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.state import Action
+from receiver.observe.tasks.state import Action, Place
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -89,6 +89,8 @@ async def _ask(reader: Reader, action: Action, refs: Sequence[str], fields: Mapp
         "count": len(tasks),
         "is_complete": is_complete,
         "left_out": max(len(refs), len(found)) - len(tasks),
+        "has_results": any(one.status.place is Place.RESULT for one in tasks),
+        "has_others": any(one.status.place is not Place.RESULT for one in tasks),
         "effects": Counter(one.status.effect for one in tasks if one.status.effect),
         "tasks": sorted(tasks, key=lambda one: one.status.effect is None)[:SHOWN],
         "conditions": {} if refs else conditions,

@@ -10,16 +10,16 @@ from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
 from orbit.page.search import parse_search
 from orbit.page.site import Content
-from orbit.protocol.celery import has_end, has_message, without_end
+from orbit.protocol.celery import has_end, has_message, is_hashed, without_end
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import ErrorCode, HTTPError, OrbitError
+from orbit.sdk import OrbitError
 from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
 from receiver.explanations import sentence
 from receiver.observe.survey import survey
 from receiver.observe.tasks.history import find, history_for, is_ref
 from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.reader import Reader
+from receiver.observe.tasks.reader import SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import summary_of, verdict_on
 
@@ -83,15 +83,8 @@ async def _summary(connections: Connections) -> tuple[Reader, Summary] | str:
         return reason_of(error)
 
 
-def is_too_old(error: Exception) -> bool:
-    """An older node has a WebSocket at the path of the list of workers, for which each page asks first."""
-    return isinstance(error, HTTPError) and error.code == ErrorCode.UNSUPPORTED_PROTOCOL
-
-
 def reason_of(error: OrbitError | DatabaseError) -> str:
     """Say why a page cannot be shown."""
-    if is_too_old(error):
-        return "Orbit's nodes are older than this dashboard. Upgrade them."
     text = sentence(error)
     return f"{text[:1].upper()}{text[1:]}."
 
@@ -114,6 +107,7 @@ async def task_list(reader: Reader, visit: Visit) -> Content:
     wanted, conditions = filter_in(visit.fields, reader.now), conditions_in(visit.fields)
     positions = positions_in(visit.fields)
     page = await page_of(reader, wanted, PAGE, positions)
+    handlers = {kind.handler for name in reader.queues.names for kind in reader.queues.kinds_in(name)}
     values = {
         "wanted": wanted,
         "conditions": conditions,
@@ -122,7 +116,7 @@ async def task_list(reader: Reader, visit: Visit) -> Content:
         "older": link("list", conditions, {"from": field_of(page.next)}) if page.next else None,
         "is_first": positions is None,
         "is_short": len(page.tasks) < PAGE,
-        "names": sorted({kind.handler for name in reader.queues.names for kind in reader.queues.kinds_in(name)}),
+        "names": sorted(one for one in handlers.difference(SHARED_HANDLERS) if not is_hashed(one)),
     }
     return Content("list.html", values)
 

@@ -104,7 +104,7 @@ async def _show(visit: Visit, connections: Connections) -> Content | Page:
 
 
 def _outage(visit: Visit, error: Exception) -> Content:
-    if isinstance(error, HTTPError) and error.status in _REFUSALS and not pages.is_too_old(error):
+    if isinstance(error, HTTPError) and error.status in _REFUSALS:
         return _message("This cannot be done", error.message or "", HTTPStatus(error.status))
     text = str(error) or "The database or Orbit has not answered in time."
     if isinstance(error, OrbitError | DatabaseError):

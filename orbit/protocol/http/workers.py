@@ -34,7 +34,7 @@ class WorkerRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class WorkerList(Struct, frozen=True, kw_only=True):
-    """GET /v1/workers.
+    """GET /v1/worker-list.
 
     `queue_names` has the kinds of tasks in each of the application's queue names, also in those that no worker serves.
     It outlasts the workers. Where they disagree, the one that has started last counts.

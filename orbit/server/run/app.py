@@ -58,6 +58,7 @@ def create_app(platform: Platform, *, background: bool = True) -> Starlette:
             WebSocketRoute(event_frames.PATH, events_socket),
             WebSocketRoute(worker_frames.PATH, workers_socket),
             Route(event_frames.PATH, _without_upgrade),
+            Route(worker_frames.PATH, _without_upgrade),
             Route("/v1/schemas/events.schema.json", _constant(events_schema())),
             Route("/v1/schemas/worker.schema.json", _constant(worker_schema())),
             Route("/openapi.json", _openapi),
@@ -144,9 +145,6 @@ def _operations() -> list[Route]:
 
 def _dispatch(methods: Mapping[str, Endpoint]) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
-        # Workers connect to the path of their list. One whose proxy has dropped the upgrade must be told so.
-        if request.scope["path"] == worker_frames.PATH and "sec-websocket-key" in request.headers:
-            return await _without_upgrade(request)
         # HEAD is like GET, but the server does not send the body (RFC 9110, 9.3.2).
         return await answer(methods["GET" if request.method == "HEAD" else request.method], request)
 

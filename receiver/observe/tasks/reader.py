@@ -13,6 +13,7 @@ from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
+from orbit.sdk import OrbitError
 from receiver.django.task_results import HANDLER as DJANGO_HANDLER
 from receiver.flows.reading import Flows
 from receiver.inbox import view_sql
@@ -26,6 +27,7 @@ from receiver.observe.tasks.unsent import UnsentTasks
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.revocations import Target, target
 from receiver.quarantine.listing import Listing
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -50,6 +52,13 @@ REFS: Final = (RUN, KEY, DELIVERY)
 
 _REVOCATION_REACH: Final = timedelta(hours=3)
 """Celery's default for how long a revoked id stays revoked."""
+
+
+class OrbitTooOld(OrbitError):
+    """A separate Orbit lacks the routes that the lists need."""
+
+    def __str__(self) -> str:
+        return "Orbit's nodes are older than 0.7.0, so they cannot list tasks in this way; upgrade them"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,7 +123,9 @@ class Reader:
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
         ((now,),) = await Rows(lanes, {}, ANSWER_S).fetch(NOW)
-        workers, page = await client.list_workers(), await client.list_queues()
+        if (workers := await unless_older(client.list_workers())) is None:
+            raise OrbitTooOld
+        page = await client.list_queues()
         queue = next(one for one in page.queues if one.queue_id == settings.credentials.queue_id)
         return cls(settings, client, lanes, Queues(workers, queue), now.replace(tzinfo=UTC))
 

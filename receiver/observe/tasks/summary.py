@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.celery import ANNOUNCEMENTS, is_hashed
 from orbit.protocol.http.due import COUNTED
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
@@ -100,7 +100,8 @@ async def summary_of(reader: Reader) -> Summary:
     causes, figures = await reader.client.list_task_causes(), await reader.client.get_task_figures()
     needy = [await page_of(reader, wanted, READ_MOST) for wanted in _NEEDY]
     unfinished = [await page_of(reader, wanted, READ_MOST) for wanted in _UNCOUNTED]
-    groups = [*groups_in(causes), *(one for page in needy for one in groups_of(page))]
+    groups = [await _with_real_name(reader, one) for one in groups_in(causes)]
+    groups += [one for page in needy for one in groups_of(page)]
     groups.sort(key=lambda one: (not one.is_urgent, one.cause != HELD, -one.count, one.name, one.cause))
     queues = queue_figures(reader.queues, figures, unfinished)
     is_stopped = reader.queues.is_all_paused
@@ -110,6 +111,14 @@ async def summary_of(reader: Reader) -> Summary:
         if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
     ]
     return Summary(groups, queues, unserved, figures)
+
+
+async def _with_real_name(reader: Reader, group: Group) -> Group:
+    """Only a task has its name with the letters that Orbit does not allow."""
+    if not is_hashed(group.name):
+        return group
+    page = await page_of(reader, Filter(state=group.state, name=group.name), 1, within_s=0)
+    return replace(group, name=page.tasks[0].name) if page.tasks else group
 
 
 def groups_in(causes: TaskCauses) -> list[Group]:

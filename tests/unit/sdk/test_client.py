@@ -243,7 +243,7 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
     "list_workers": (
         lambda client: client.list_workers(),
         "GET",
-        "/v1/workers",
+        "/v1/worker-list",
         None,
         None,
         {"workers": [], "queue_names": {}},

@@ -93,7 +93,7 @@ ENDPOINTS: Final = (
     ),
     Endpoint(
         method="GET",
-        path="/v1/workers",
+        path="/v1/worker-list",
         name="listWorkers",
         summary="List the workers of the credential's queue, and the application's queue names.",
         permission=Permission.TASKS_READ,

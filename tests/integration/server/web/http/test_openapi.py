@@ -37,7 +37,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("GET", "/v1/due-tasks"),
         ("POST", "/v1/task-search"),
         ("GET", "/v1/task-figures"),
-        ("GET", "/v1/workers"),
+        ("GET", "/v1/worker-list"),
         ("GET", "/v1/schedules"),
         *((method, "/v1/schedules/{name}") for method in ("PUT", "GET", "DELETE")),
         *(("POST", f"/v1/schedules/{{name}}/{action}") for action in ("pause", "resume", "run")),
