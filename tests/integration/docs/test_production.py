@@ -18,7 +18,7 @@ from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixtu
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 PAGE = Page("production.md")
-SETTINGS, COMMANDS, TASKS, _DOCKER = Page("../README.md").blocks("With Django and Celery")
+SETTINGS, COMMANDS, TASKS = Page("../README.md").blocks("With Django and Celery")
 
 PROJECT = """
 ```sh
@@ -30,8 +30,7 @@ python manage.py startapp shop
 import pymysql
 
 pymysql.install_as_MySQLdb()
-INSTALLED_APPS = ["shop"]
-MIDDLEWARE, ROOT_URLCONF = [], None
+INSTALLED_APPS += ["shop"]
 DATABASES["default"] = {database}
 CELERY_BROKER_URL = "redis://127.0.0.1:1"
 CELERY_BEAT_SCHEDULE = {{"interest": {{"task": "shop.tasks.credit", "schedule": 0.5, "args": (2, 1)}}}}
@@ -103,11 +102,6 @@ def shop(runs, own_database):  # noqa: F811
     return moved
 
 
-def test_the_page_moves_a_project_as_the_readme_does():
-    pip, settings, commands, _beat = PAGE.blocks("Move the project")
-    assert (settings, pip + commands) == (SETTINGS, re.sub(r" +#.*", "", COMMANDS))
-
-
 def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
     back_up, restore = PAGE.blocks("Backup and restore")
     shop.call("pay_in(1, 1999); transaction.set_autocommit(False); pay_in(1, 7); transaction.rollback()")
@@ -121,7 +115,7 @@ def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
     assert shop.cents(1) == 0
     shop.work_until(lambda: shop.cents(1))
     assert shop.cents(1) == 1999
-    shop.run(*PAGE.blocks("Look at your tasks"))
+    shop.run(*PAGE.blocks("When a task fails"))
 
 
 def test_a_paused_queue_lets_a_person_cancel_the_tasks_of_a_backup(shop):
@@ -156,7 +150,7 @@ def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
     (variable,) = container["env"]
     runs.environ[variable["name"]] = address = f"127.0.0.1:{free_port()}"
     shop.serve(shlex.join(container["command"]), "working")
-    runs.launch("bash", "-c", f"exec {PAGE.blocks('Move the project')[-1]}")
+    runs.launch("bash", "-c", f"exec {PAGE.blocks('The first deploy')[0]}")
 
     wait_until(lambda: shop.cents(2), "a task of beat", deadline_s=START_S)
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):

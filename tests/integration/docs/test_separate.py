@@ -28,7 +28,7 @@ def blocks(heading):
 
 
 *INSTALL, SUBMIT, LOOK = blocks("Install")
-SHOP, _ = Page("../README.md").blocks("Try it without a project")
+SHOP, _ = Page("trial.md").blocks("A first task")
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""The wheel holds everything that runs, each extra brings what its programs import, and the README works with it."""
+"""The wheel holds everything that runs, each extra brings what its programs import, and the trial works with it."""
 
 from __future__ import annotations
 
@@ -270,8 +270,8 @@ def shell_of(command: str, runs: Runs) -> Iterator[Callable[[str], list[str]]]:
 
 
 @pytest.mark.timeout(600)
-def test_the_commands_of_the_readme_put_a_result_into_ones_own_table(wheel: Wheel, runs: Runs) -> None:
-    app, commands = Page("../README.md").blocks("Try it without a project")
+def test_the_commands_of_the_trial_put_a_result_into_ones_own_table(wheel: Wheel, runs: Runs) -> None:
+    app, commands = Page("trial.md").blocks("A first task")
     pip, sandbox, *steps, select = commands.splitlines()
     (runs.folder / "here/shop.py").write_text(app)
     install(pip, wheel, runs)
@@ -286,7 +286,7 @@ def test_the_commands_of_the_readme_put_a_result_into_ones_own_table(wheel: Whee
 
 @pytest.mark.timeout(600)
 def test_the_trial_of_a_separate_orbit_brings_a_lost_result_back(wheel: Wheel, runs: Runs) -> None:
-    app, _ = Page("../README.md").blocks("Try it without a project")
+    app, _ = Page("trial.md").blocks("A first task")
     commands, restore = Page("separate.md").blocks("Try it")
     pip, dev, *steps, select = commands.splitlines()
     (runs.folder / "here/shop.py").write_text(app)
