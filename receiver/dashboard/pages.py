@@ -55,7 +55,9 @@ async def overview(connections: Connections) -> Content:
             return Content(
                 "message.html", {"title": "The tasks cannot be read", "text": read}, HTTPStatus.SERVICE_UNAVAILABLE
             )
-        return Content("overview.html", {"verdict": verdict_on(surveyed.all_problems, None), "summary": None})
+        return Content(
+            "overview.html", {"verdict": verdict_on(surveyed.all_problems, None), "summary": None, "unread": read}
+        )
     reader, summary = read
     values = {
         "verdict": verdict_on(surveyed.all_problems, summary),

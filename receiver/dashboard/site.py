@@ -20,6 +20,7 @@ from receiver.dashboard import decisions, pages
 from receiver.dashboard.fields import count_in, link
 from receiver.dashboard.visit import Connections, Unavailable
 from receiver.observe.flows import FATES, members_done
+from receiver.observe.tasks.causes import meaning_of
 from receiver.observe.tasks.reader import Reader, arguments_of
 from receiver.observe.tasks.state import State
 from receiver.restore.fence import is_paused
@@ -130,7 +131,7 @@ def render(content: Content) -> Fragment:
 @cache
 def _templates() -> Environment:
     templates = templates_of("receiver.dashboard")
-    templates.filters |= {"arguments": arguments_of, "members_done": members_done}
+    templates.filters |= {"arguments": arguments_of, "meaning": meaning_of, "members_done": members_done}
     templates.globals |= {"link": link, "states": list(State), "fates": FATES}
     return templates
 

@@ -1,6 +1,7 @@
 """The user's tasks, each as one row with one state, for the dashboard and the commands. Only reads.
 
 state       decides the state from what Orbit, the outbox, the inbox and the quarantine know of a task
+causes      says what a code means
 unsent      the tasks in the outbox
 queues      the queues by their names, with their workers
 reader      gathers the facts about some tasks

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
-from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
 from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
@@ -209,7 +209,9 @@ class Reader:
         return self._task(what, Facts(stored=told, now=self.now))
 
     def _task(self, what: _Sent, facts: Facts) -> Task:
-        queue = self.queues.name_of(what.kind)
+        # An announcement stands for its task, such as the callback of a chord, and so has that task's queue.
+        stands_for = what.call.name if what.call and what.kind.handler in ANNOUNCEMENTS else ""
+        queue = self.queues.name_of(Kind(name_of(stands_for), "v1", PAYLOAD_VERSION) if stands_for else what.kind)
         facts = replace(facts, obstacle=self.queues.obstacle_in(queue))
         is_celery = what.call is not None or facts.stored is not None
         return Task(

@@ -28,6 +28,7 @@ from receiver.inbox.attempts import RETRYING
 from receiver.inbox.outcome import Outcome
 from receiver.observe.flows import HELD, members_done
 from receiver.observe.reviews import NOT_STARTED
+from receiver.observe.tasks.causes import meaning_of
 from receiver.outbox.outcome import State as Sending
 from receiver.quarantine.rows import State as Keeping
 
@@ -207,12 +208,12 @@ def _ended(task: TaskSummary) -> Status:
     at = _time(task.updated_at)
     cause, code = task.cause or "", task.error_code or task.cause or ""
     if task.state is TaskState.NEEDS_REVIEW:
-        detail = "It was interrupted, so it is not repeated until a person decides."
+        detail = meaning_of(cause) or "It was interrupted."
         actions = (Action.RETRY, Action.RESOLVE)
         return Status(State.NEEDS_REVIEW, Place.ORBIT, at, detail, cause, actions, Effect.UNKNOWN, is_urgent=True)
     if task.state is TaskState.FAILED:
         effect = None if cause in NOT_STARTED else Effect.PARTLY
-        detail = "It has never started." if effect is None else ""
+        detail = meaning_of(cause)
         if task.handler in ANNOUNCEMENTS:
             detail = "Celery could not be told of this task's end, so its next steps are missing."
         return Status(State.FAILED, Place.ORBIT, at, detail, cause, (Action.RETRY,), effect)

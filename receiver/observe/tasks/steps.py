@@ -58,9 +58,16 @@ def steps_of(
         Step(_time(runs[0].created_at), "Sent"),
         *_of_attempts(attempts, ends_run=runs[-1] in ended),
         *map(_end, ended),
-        *(_decision(one) for entries in audits.values() for one in entries if one.action in _DECISIONS),
+        *(_decision(one) for entries in audits.values() for one in entries if _is_decision(one)),
     ]
     return sorted(steps, key=lambda one: one.at)
+
+
+def _is_decision(entry: AuditEntry) -> bool:
+    """A worker cancels its own run to report Celery's retry or a revocation, which is nobody's decision."""
+    if entry.action == "task.cancel":
+        return _is_end(entry) or "by" in json.loads(bytes(entry.details))
+    return entry.action in _DECISIONS
 
 
 def _is_end(entry: AuditEntry) -> bool:

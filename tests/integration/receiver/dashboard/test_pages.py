@@ -68,6 +68,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
             assert (page.status, "celery.announce" in page.html, MARKUP in page.html) == (200, False, False), href
         for wanted in (f"('{MARKUP}',)", "ConnectionError: no answer", "in charge", "one@shop", "Asked for a retry"):
             assert wanted in page.text
+        assert ("Told to stop" in page.text, (await desk.task("callback")).queue) == (False, "celery")
         assert "LookupError: no wallet body" in (await desk.open("task?id=body")).text
 
         desk.broken.unlink()
