@@ -3,6 +3,9 @@
 A page without a token is only served to requests for a loopback host. Otherwise, any web site could give its own name
 the address 127.0.0.1, and its scripts could read the page in the browser of somebody on this machine (DNS rebinding).
 A browser does not send the token to such a site.
+
+But it does send the token with a form that another site has made for our address. So a form must also have a field that
+only our own pages know (CSRF).
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import hmac
 import re
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.network.loopback import is_loopback
 from orbit.runtime.monitor import Page, plain
@@ -27,22 +30,37 @@ if TYPE_CHECKING:
 TOKEN_LENGTH_MIN: Final = 16
 """Nobody can try out all texts of this length."""
 
+CSRF_FIELD: Final = "csrf"
+
 _PORT: Final = re.compile(r":[0-9]*\Z")
 _ASK: Final = {"WWW-Authenticate": 'Basic realm="The token is the password; any user name", charset="UTF-8"'}
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Where the pages are, and the token that they need, if any."""
+    """Where the pages are, and the token that they need, if any. With `has_buttons`, its holders may also act."""
 
     address: Address
     token: str | None = field(repr=False)
+    has_buttons: bool = False
+
+    @property
+    def csrf(self) -> str:
+        """The value of CSRF_FIELD. It is the same in all processes with this token, and does not reveal it."""
+        assert self.token is not None
+        return hmac.new(self.token.encode(), b"a form of this page", "sha256").hexdigest()
 
     def refusal(self, request: Request) -> Page | None:
         """Return the answer for somebody who may not see the pages, or None. No I/O."""
         if self.token is not None:
-            given = _token(request.headers.get("authorization", ""))
-            return None if hmac.compare_digest(given, self.token.encode()) else plain(HTTPStatus.UNAUTHORIZED, _ASK)
+            if not hmac.compare_digest(_login(request).token, self.token.encode()):
+                return plain(HTTPStatus.UNAUTHORIZED, _ASK)
+            if request.form is None or hmac.compare_digest(
+                request.form.get(CSRF_FIELD, "").encode(), self.csrf.encode()
+            ):
+                return None
+            text = "This form is from another site, or the token has changed. Open the page again, and repeat it.\n"
+            return Page(HTTPStatus.FORBIDDEN, "text/plain; charset=utf-8", text.encode())
         host = _PORT.sub("", request.headers.get("host", "").lower())
         if is_loopback(host.removeprefix("[").removesuffix("]")):
             return None
@@ -65,12 +83,25 @@ def read_access(address: Address, variables: Mapping[str, str], name: str) -> Ac
     return Access(address, token)
 
 
-def _token(header: str) -> bytes:
-    """Return the token in an Authorization header: the password of Basic (RFC 7617), or that of Bearer (RFC 6750)."""
-    scheme, _, given = header.partition(" ")
+def user_of(request: Request) -> str:
+    """Return the name that the visitor has typed beside the token, or an empty one. Nothing proves it."""
+    return _login(request).user.decode(errors="replace")
+
+
+class _Login(NamedTuple):
+    user: bytes = b""
+    token: bytes = b""
+
+
+def _login(request: Request) -> _Login:
+    """The token is the password of Basic (RFC 7617), or that of Bearer (RFC 6750)."""
+    scheme, _, given = request.headers.get("authorization", "").partition(" ")
     if scheme.lower() == "bearer":
-        return given.strip().encode()
+        return _Login(token=given.strip().encode())
+    if scheme.lower() != "basic":
+        return _Login()
     try:
-        return base64.b64decode(given, validate=True).partition(b":")[2] if scheme.lower() == "basic" else b""
+        user, _, token = base64.b64decode(given, validate=True).partition(b":")
     except (binascii.Error, ValueError):
-        return b""
+        return _Login()
+    return _Login(user, token)

@@ -7,9 +7,6 @@ address. Making a page takes time from the event loop, so the pages together get
 
 from __future__ import annotations
 
-import asyncio
-import math
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -20,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
 
 from orbit.page import words
+from orbit.page.share import Share
 from orbit.runtime.monitor import Page, answering
 
 if TYPE_CHECKING:
@@ -29,15 +27,6 @@ if TYPE_CHECKING:
 
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address, Request
-
-SHARE: Final = 0.1
-"""At most this part of the event loop's time goes into making pages."""
-BURST_S: Final = 1.0
-"""Pages can take so much of it without a pause, and no single one counts for more.
-
-Any page can be slow for reasons of its own process, such as a garbage collection. Nine times as long a pause would
-leave the next requests without an answer.
-"""
 
 HEADERS: Final[Mapping[str, str]] = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
@@ -52,6 +41,7 @@ _STATIC: Final = {
     "page.js": "text/javascript; charset=utf-8",
     "good.svg": "image/svg+xml",
     "bad.svg": "image/svg+xml",
+    "plain.svg": "image/svg+xml",
 }
 
 
@@ -89,20 +79,29 @@ def html_of(template: Template, values: Mapping[str, Any]) -> str:
 class Site:
     """The pages of one program. `package` has a folder `templates`, and `views` has a function for each path.
 
-    With an `embedded` Orbit, the receiver's pages and the node's are at one address, and link to each other.
+    With an `embedded` Orbit, the receiver's pages and the node's are at one address, and link to each other. Pages
+    `behind_dashboard` give no verdict, and link to the dashboard at the top of the address.
     """
 
-    def __init__(self, package: str, views: Mapping[str, View], *, embedded: bool = False) -> None:
+    def __init__(
+        self,
+        package: str,
+        views: Mapping[str, View],
+        share: Share | None = None,
+        *,
+        embedded: bool = False,
+        behind_dashboard: bool = False,
+    ) -> None:
         self._views = views
+        self._share = share or Share()
         self._templates = templates_of(package)
-        self._templates.globals |= {"embedded": embedded, "root": "", "side": "results"}
+        self._templates.globals |= {"embedded": embedded, "behind_dashboard": behind_dashboard}
+        self._templates.globals |= {"root": "", "side": "results"}
         files = resources.files("orbit.page") / "static"
         self._static = {
             f"/{name}": Page(HTTPStatus.OK, kind, (files / name).read_bytes(), HEADERS)
             for name, kind in _STATIC.items()
         }
-        self._turn = asyncio.Lock()
-        self._rest_until = -math.inf
 
     @asynccontextmanager
     async def served(self, access: Access) -> AsyncIterator[Address]:
@@ -111,7 +110,7 @@ class Site:
         async def guarded(request: Request) -> Page:
             return access.refusal(request) or await self.answer(request)
 
-        async with answering(access.address, guarded) as bound:
+        async with answering(access.address, guarded, takes_forms=access.has_buttons) as bound:
             yield bound
 
     async def answer(self, request: Request) -> Page:
@@ -125,17 +124,8 @@ class Site:
         return Page(found.status, "text/html; charset=utf-8", await self._render(found), HEADERS)
 
     async def _render(self, content: Content) -> bytes:
-        """Make a page, one after the other, and with pauses if many are asked for."""
+        """Make a page, after a pause if many are asked for."""
         template = self._templates.get_template(content.template)  # slow, but only once for each
-        async with self._turn:
-            await asyncio.sleep(self._rest_until - time.monotonic())
-            begun = time.monotonic()
-            try:
-                return html_of(template, content.values).encode()
-            finally:
-                self._rest_until = rest_until(self._rest_until, begun, time.monotonic())
-
-
-def rest_until(before: float, begun: float, ended: float) -> float:
-    """Return when the next page may begin, from the last such time and those of a page. This is a token bucket."""
-    return max(before, begun - BURST_S / SHARE) + min(ended - begun, BURST_S) / SHARE
+        await self._share.rest()
+        with self._share.step():
+            return html_of(template, content.values).encode()

@@ -4,13 +4,13 @@
 address, or in a network that only the monitoring can reach. `orbit.page` has pages for people, at an address of their
 own.
 
-It answers GET and HEAD, one request for each connection. The number of connections at a time and in each second, the
-size of a request, and the times for the request and for the answer are limited. So a slow, broken or hostile client
-cannot disturb the process. Nor can silent connections keep out probes: a new connection replaces the one that has
-waited longest without a request. There is no encryption.
+It answers GET and HEAD, one request for each connection. Pages with buttons also take a POST with a small form. The
+number of connections at a time and in each second, the size of a request, and the times for the request and for the
+answer are limited. So a slow, broken or hostile client cannot disturb the process. Nor can silent connections keep out
+probes: a new connection replaces the one that has waited longest without a whole request. There is no encryption.
 
 The probes of load balancers are often typed by hand, and lack a `Host` header or a version. So whatever has a method
-and a path is answered, which h11's parser would refuse. That is safe, because no body or second request is ever read.
+and a path is answered, which h11's parser would refuse. That is safe, because no second request is ever read.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import re
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeAlias
 from urllib.parse import parse_qsl, unquote
@@ -39,17 +39,23 @@ if TYPE_CHECKING:
 CONNECTIONS: Final = 32
 HEAD_BYTES: Final = 32 * 1024
 """A browser sends the cookies of all programs at `localhost`, whatever their port."""
+FORM_BYTES: Final = 64 * 1024
+"""Enough to select a whole page of tasks with the longest keys."""
 
 IDLE_S: Final = 75.0
 """Until the request is complete. A browser opens spare connections, and can use them up to a minute later."""
 EXCHANGE_S: Final = 5.0
 """From then on."""
+FORM_S: Final = 5.0
+"""For a form to follow its head. A browser sends both at once."""
 PAUSE_S: Final = 0.01
 """After each connection. So many clients that ask again and again take only a small part of the event loop's time."""
 AGAIN_S: Final = 0.1
 
 _FOLD: Final = re.compile(r"\r?\n[ \t]+")
 """A line that begins with a space continues the header before it."""
+_LENGTH: Final = re.compile(r"[0-9]{1,18}")
+_FORM_TYPE: Final = "application/x-www-form-urlencoded"
 
 _log: Final = get_logger(__name__)
 
@@ -66,11 +72,15 @@ class Page:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Request:
-    """A GET request. The names in `headers` are in lower case. If a name comes twice, its values are joined."""
+    """A request. Only a POST has a `form`.
+
+    The names in `headers` are in lower case. If a name comes twice, its values are joined.
+    """
 
     path: str
     query: Mapping[str, str]
     headers: Mapping[str, str]
+    form: Mapping[str, str] | None = None
 
 
 Answer: TypeAlias = Callable[[Request], Awaitable[Page]]
@@ -116,14 +126,18 @@ async def monitoring(address: Address, pages: Pages) -> AsyncIterator[Address]:
 
 
 @asynccontextmanager
-async def answering(address: Address, answer: Answer) -> AsyncIterator[Address]:
-    """Answer all requests with `answer`. Otherwise like `monitoring`, but nothing is logged."""
+async def answering(address: Address, answer: Answer, *, takes_forms: bool = False) -> AsyncIterator[Address]:
+    """Answer all requests with `answer`, but a POST only with `takes_forms`.
+
+    Otherwise like `monitoring`, but nothing is logged.
+    """
     listeners = await _listen(address)
     places = _Places()
     exchanges: set[asyncio.Task[None]] = set()
 
     def begin(connection: socket.socket) -> None:
-        task = asyncio.create_task(_serve(connection, answer, places), name="monitoring-exchange")
+        serving = _serve(connection, answer, places, takes_forms=takes_forms)
+        task = asyncio.create_task(serving, name="monitoring-exchange")
         exchanges.add(task)
         places.idle(task)
         task.add_done_callback(end)
@@ -210,7 +224,7 @@ async def _accept(listener: socket.socket, places: _Places, begin: Callable[[soc
         await asyncio.sleep(PAUSE_S)
 
 
-async def _serve(connection: socket.socket, answer: Answer, places: _Places) -> None:
+async def _serve(connection: socket.socket, answer: Answer, places: _Places, *, takes_forms: bool) -> None:
     """Answer one request, within the time limits."""
     try:
         reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
@@ -218,7 +232,7 @@ async def _serve(connection: socket.socket, answer: Answer, places: _Places) -> 
         connection.close()
         return
     try:
-        await _exchange(reader, writer, answer, places)
+        await _exchange(reader, writer, answer, places, takes_forms=takes_forms)
     except (OSError, EOFError, TimeoutError):
         pass  # the client's problem
     finally:
@@ -227,12 +241,14 @@ async def _serve(connection: socket.socket, answer: Answer, places: _Places) -> 
 
 
 async def _exchange(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, places: _Places
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, places: _Places, *, takes_forms: bool
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
     async with asyncio.timeout(IDLE_S):
         head = await _read_head(reader)
+    if takes_forms and not isinstance(head, HTTPStatus) and head[0] == "POST":
+        head = await _read_form(reader, head[1])
     async with asyncio.timeout(EXCHANGE_S):
         if isinstance(head, HTTPStatus):
             page, with_body = plain(head), True
@@ -278,6 +294,23 @@ async def _read_head(reader: asyncio.StreamReader) -> tuple[str, Request] | HTTP
     return _parse(head.decode("latin-1"))
 
 
+async def _read_form(reader: asyncio.StreamReader, request: Request) -> tuple[str, Request] | HTTPStatus:
+    """Return what `_read_head` does, with the form of a POST. Raises EOFError if the client leaves first."""
+    length = request.headers.get("content-length", "")
+    if "transfer-encoding" in request.headers or not _LENGTH.fullmatch(length):
+        return HTTPStatus.LENGTH_REQUIRED
+    if int(length) > FORM_BYTES:
+        return HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM_TYPE:
+        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE
+    try:
+        async with asyncio.timeout(FORM_S):
+            body = await reader.readexactly(int(length))
+    except TimeoutError:
+        return HTTPStatus.REQUEST_TIMEOUT
+    return "POST", replace(request, form=dict(parse_qsl(body.decode(errors="replace"))))
+
+
 def _parse(head: str) -> tuple[str, Request] | HTTPStatus:
     """Return what `_read_head` does. Lines that are no headers are left out. No I/O."""
     first, *lines = _FOLD.sub(" ", head).split("\n")
@@ -295,7 +328,7 @@ def _parse(head: str) -> tuple[str, Request] | HTTPStatus:
 
 
 async def _page(method: str, request: Request, answer: Answer) -> Page:
-    if method not in {"GET", "HEAD"}:
+    if method not in {"GET", "HEAD"} and request.form is None:
         return plain(HTTPStatus.METHOD_NOT_ALLOWED)
     try:
         return await answer(request)

@@ -108,6 +108,13 @@ def consume() -> None:
     help="How long started tasks may go on after a signal; by default 25s, and with Celery until they end.",
 )
 @serving_options
+@click.option(
+    "--page-buttons",
+    is_flag=True,
+    envvar="RECEIVER_PAGE_BUTTONS",
+    show_envvar=True,
+    help="Let visitors of --page retry, cancel and resolve tasks. This needs a password in RECEIVER_PAGE_TOKEN.",
+)
 @log_level_option
 @loglevel_option
 def work() -> None:

@@ -1,29 +1,56 @@
-"""The web page that a running receiver serves with --page."""
+"""The web pages that a running receiver serves with --page."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.page.access import read_access
-from orbit.runtime.extras import MissingExtra
-from orbit.runtime.extras import load as load_extra
+from orbit.runtime.extras import MissingExtra, needing
 from receiver.commands.run import USAGE, fail, read_settings
 
 if TYPE_CHECKING:
+    from orbit.page.access import Access
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
 
+_TOKEN: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
+
 
 def page_of(address: Address | None) -> ServePage | None:
-    """Return the function that serves the web page, or None without an address.
+    """Return the function that serves the page of `receiver consume`, or None without an address.
 
     Ends the process with 2 if the page may not be served at this address, or the extra `web` is not installed.
     """
     if address is None:
         return None
-    access = read_settings(lambda variables: read_access(address, variables, "RECEIVER_PAGE_TOKEN"))
+    access = _access_to(address)
     try:
-        return partial(load_extra("receiver.observe.page.views:page", "web"), access)
+        with needing("web"):
+            from receiver.observe.page.views import page
     except MissingExtra as error:
         fail(f"--page {error}", USAGE)
+    return partial(page, access)
+
+
+def dashboard_of(address: Address | None, *, has_buttons: bool) -> ServePage | None:
+    """Do the same for `receiver work`. Buttons need a token also on loopback, which any local program can reach.
+
+    Without an address, they are no mistake, because all workers may share the variable and only one have a page.
+    """
+    if address is None:
+        return None
+    access = replace(_access_to(address), has_buttons=has_buttons)
+    if has_buttons and access.token is None:
+        fail(f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN} or {_TOKEN}_FILE", USAGE)
+    try:
+        with needing("web"):
+            from receiver.dashboard.worker import page
+    except MissingExtra as error:
+        fail(f"--page {error}", USAGE)
+    return partial(page, access)
+
+
+def _access_to(address: Address) -> Access:
+    return read_settings(lambda variables: read_access(address, variables, _TOKEN))

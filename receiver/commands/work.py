@@ -36,7 +36,7 @@ from receiver.commands.errors import log_end
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
 from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
-from receiver.commands.serving import page_of
+from receiver.commands.serving import dashboard_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
 from receiver.django.installed import is_running
@@ -73,6 +73,7 @@ def work(
     drain: timedelta | None,
     http: Address | None,
     page: Address | None,
+    page_buttons: bool,
 ) -> None:
     """Load the App, and run it until a signal arrives."""
     if name and celery_app:
@@ -87,7 +88,8 @@ def work(
         name = read_settings(lambda _: _find_celery_app(celery_app))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
-    http, page = itemgetter("http", "page")(current_options())  # Django's settings can have their variables
+    # Django's settings can have their variables.
+    http, page, page_buttons = itemgetter("http", "page", "page_buttons")(current_options())
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     settings = read_settings(load_consume)
@@ -115,7 +117,7 @@ def work(
     if reason := doubt_about_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
     banner = Banner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
-    serve_page = banner.naming(page_of(page))
+    serve_page = banner.naming(dashboard_of(page, has_buttons=page_buttons))
     serving = _work(app, settings, drain_s, http, serve_page, requests=requests, companions=companions, banner=banner)
     if not run(serving):
         fail("stopped before the drain was complete", FAILURE)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
+from orbit.page.share import uninterrupted
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
 from receiver.flows.reading import Flows, Overview
@@ -21,9 +22,10 @@ from receiver.quarantine.rows import Quarantine
 from receiver.restore.fence import is_paused
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Callable
     from datetime import datetime
 
+    from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.inbox.queries import StoredEvent, Tables
     from receiver.observe.monitor import Monitor
@@ -77,8 +79,23 @@ class Day(NamedTuple):
     counts: list[int | None]
 
 
+class _Lanes(LanePool):
+    """A page does not rest while it has a connection or a lock, for which the storing of events may be waiting."""
+
+    async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
+        async with uninterrupted():
+            return await super().run(work, budget_s=budget_s)
+
+    async def read(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
+        async with uninterrupted():
+            return await super().read(work, budget_s=budget_s)
+
+
 class Facts:
-    """Reads and caches what the pages show of the receiver, its database and Orbit. `queries` reads without a cache."""
+    """Reads and caches what the pages show of the receiver, its database and Orbit.
+
+    `queries` reads without a cache, and `lanes` are the pages' connections.
+    """
 
     def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
         self.settings = settings
@@ -86,11 +103,11 @@ class Facts:
         self._client = client
         # The page has its own connections, so that its visitors take none from the storing of events, unless the
         # receiver's total is limited.
-        self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance)
-        self.queries = Queries(self._lanes, **settings.scope, budget_s=ANSWER_S)
-        self.quarantine = Quarantine(self._lanes, **settings.scope)
-        self.outbox = Outbox(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
-        self.flows = Flows(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+        self.lanes = _Lanes(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance)
+        self.queries = Queries(self.lanes, **settings.scope, budget_s=ANSWER_S)
+        self.quarantine = Quarantine(self.lanes, **settings.scope)
+        self.outbox = Outbox(self.lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+        self.flows = Flows(self.lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
         self._counted: dict[datetime, int] = {}
         self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
@@ -103,7 +120,7 @@ class Facts:
         await self._stored.close()
         await self._backlog.close()
         await self.reviews.close()
-        await self._lanes.close()
+        await self.lanes.close()
 
     async def read(self) -> tuple[dict[str, str | None], Stored | str, Backlog | str]:
         """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
@@ -123,8 +140,8 @@ class Facts:
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
-        mistakes = await recorded(self._lanes, self.settings)
-        paused = bool(await is_paused(self._lanes, self.settings.scope))
+        mistakes = await recorded(self.lanes, self.settings)
+        paused = bool(await is_paused(self.lanes, self.settings.scope))
         unsent = await self.outbox.summary()
         flows = await self.flows.overview()
         try:

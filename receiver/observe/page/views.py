@@ -1,4 +1,8 @@
-"""The pages: an overview, older events, and everything about one id. Those of an embedded Orbit are below tasks/."""
+"""The pages: an overview, older events, and everything about one id. Those of an embedded Orbit are below tasks/.
+
+In `receiver work`, they are the machinery behind the dashboard. Its first page has the only verdict, so the two
+overviews have other addresses there, and only show figures.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.page.words import moment
 from orbit.protocol.celery_names import name_of
+from orbit.protocol.embedded import BEHIND_DASHBOARD
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.due import COUNTED
 from orbit.protocol.json.values import format_time, parse_id, parse_time
@@ -33,9 +38,10 @@ from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, 
 from receiver.observe.problems import STORING_S, problems
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Mapping
 
     from orbit.page.access import Access
+    from orbit.page.share import Share
     from orbit.page.site import View
     from orbit.protocol.http.celery import CeleryHistory
     from orbit.runtime.monitor import Address, Request
@@ -76,25 +82,45 @@ async def page(
 class Pages:
     """Fills the templates."""
 
-    def __init__(self, facts: Facts, client: OrbitClient) -> None:
+    def __init__(self, facts: Facts, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
+        self._behind_dashboard = behind_dashboard
         self._client = client
         self._facts = facts
         self._node = facts.monitor.node
 
-    def site(self) -> Site:
-        """Return the site with all pages."""
+    @property
+    def links(self) -> dict[str, str]:
+        """The titles of the overviews by their links, behind a dashboard."""
+        of_node = {} if self._node is None else {"tasks/orbit": "Inside Orbit"}
+        return {"results": "The results that this worker stores", **of_node}
+
+    def site(self, dashboard: Mapping[str, View] | None = None, share: Share | None = None) -> Site:
+        """Return the site with all pages, and with those of a `dashboard`, which have the same `share`."""
         views: dict[str, View] = {
-            "/": self.overview,
+            "/results" if self._behind_dashboard else "/": self.overview,
             "/events": partial(self._search, self.events),
             "/find": partial(self._search, self.find),
         }
         if self._node is not None:
             views["/tasks"] = _to_tasks
             views |= {f"/tasks/{path}": partial(self._of_node, self._node, path) for path in ("", "find")}
-        return Site("receiver.observe.page", views, embedded=self._node is not None)
+            if self._behind_dashboard:
+                views |= {"/tasks/orbit": views["/tasks/"], "/tasks/": _to_top}
+        return Site(
+            "receiver.observe.page",
+            {**views, **(dashboard or {})},
+            share,
+            embedded=self._node is not None,
+            behind_dashboard=self._behind_dashboard,
+        )
 
     async def _of_node(self, node: NodeReader, path: str, request: Request) -> Content | Page:
-        return await node.page(path, request.query) or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
+        found = await node.page(path, self._for_node(request.query))
+        return found or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
+
+    def _for_node(self, query: Mapping[str, str]) -> dict[str, str]:
+        asked = {name: value for name, value in query.items() if name != BEHIND_DASHBOARD}
+        return asked | {BEHIND_DASHBOARD: "1"} if self._behind_dashboard else asked
 
     async def _search(self, show: View, request: Request) -> Content | Page:
         try:
@@ -232,7 +258,9 @@ class Pages:
 
     async def _has_task(self, key: str) -> bool | None:
         """Return whether the embedded Orbit has a page for an id or a key, or None if that is not known."""
-        page = None if self._node is None else await self._node.page("find", {"id": key}, FIND_S - HISTORY_S)
+        if self._node is None:
+            return None
+        page = await self._node.page("find", self._for_node({"id": key}), FIND_S - HISTORY_S)
         return None if page is None else page.status is HTTPStatus.OK
 
     async def _keyed(self, key: str, *, optional: bool) -> list[Row]:
@@ -267,6 +295,10 @@ async def _known(answer: T) -> T:
 
 async def _to_tasks(_: Request) -> Page:
     return _see_other("tasks/")
+
+
+async def _to_top(_: Request) -> Page:
+    return _see_other("../")
 
 
 def _see_other(location: str) -> Page:

@@ -82,7 +82,7 @@ def test_each_documented_variable_has_a_proof():
 
 
 @proves("RECEIVER_HANDLER", "RECEIVER_NAME", "RECEIVER_HTTP", "RECEIVER_PAGE", "RECEIVER_PAGE_TOKEN")
-@proves("RECEIVER_RETENTION", "ORBIT_LEASE", "ORBIT_LOG_TRACEBACKS", "ORBIT_MYSQL_WAIVE")
+@proves("RECEIVER_PAGE_BUTTONS", "RECEIVER_RETENTION", "ORBIT_LEASE", "ORBIT_LOG_TRACEBACKS", "ORBIT_MYSQL_WAIVE")
 @pytest.mark.parametrize(
     ("way", "options"),
     [
@@ -98,6 +98,7 @@ async def test_a_worker_with_an_embedded_orbit_follows_the_settings(embedded, wa
         "RECEIVER_HTTP": ANY_PORT,
         "RECEIVER_PAGE": ANY_PORT,
         "RECEIVER_PAGE_TOKEN": PASSWORD,
+        "RECEIVER_PAGE_BUTTONS": True,
         "RECEIVER_RETENTION": timedelta(days=37, minutes=6),
         "ORBIT_LEASE": timedelta(minutes=3),
         "ORBIT_LOG_TRACEBACKS": True,
@@ -110,7 +111,8 @@ async def test_a_worker_with_an_embedded_orbit_follows_the_settings(embedded, wa
         async with httpx.AsyncClient(timeout=30) as client:
             assert (await client.get(f"http://{monitor['address']}/livez")).status_code == 200
             assert (await client.get(page["url"])).status_code == 401
-            assert (await client.get(page["url"], auth=("me", PASSWORD))).status_code == 200
+            answer = await client.get(f"{page['url']}workers", auth=("me", PASSWORD))
+            assert (answer.status_code, "--page-buttons" in answer.text) == (200, False)
         await worker.logged(lambda line: "ZeroDivisionError" in line.get("traceback", ""))
         await worker.logged(lambda line: "wsrep_on is not checked" in line["message"])
         await eventually(embedded.notes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 import time
 
@@ -10,7 +9,7 @@ import httpx
 import pytest
 
 from orbit.page.access import Access
-from orbit.page.site import Content, Site, rest_until
+from orbit.page.site import Content, Site
 from orbit.runtime.monitor import Address, Request
 from tests.support.checkout import ROOT
 
@@ -43,22 +42,8 @@ async def test_every_path_is_refused_to_somebody_without_access() -> None:
             assert (await client.get(f"http://{bound}{path}", headers={"Host": "evil.example"})).status_code == 421
 
 
-@pytest.mark.parametrize("took_s", [0.001, 0.05, 0.9])
-def test_a_flood_of_pages_gets_a_tenth_of_the_time(took_s):
-    now, until, spent = 0.0, -math.inf, 0.0
-    while (now := max(now, until)) < 1000:
-        until = rest_until(until, now, now + took_s)
-        now, spent = now + took_s, spent + took_s
-    assert spent == pytest.approx(100, abs=2)
-
-
-@pytest.mark.parametrize("took_s", [0.6, 3, 600])
-def test_one_slow_page_does_not_make_the_next_one_wait(took_s):
-    assert rest_until(-math.inf, 0, took_s) <= took_s
-
-
 async def test_pages_pause_when_their_burst_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit.page.site.BURST_S", 0.002)
+    monkeypatch.setattr("orbit.page.share.BURST_S", 0.002)
     site = a_site()
     await site.answer(HERE)
     begun, used = time.monotonic(), time.thread_time()

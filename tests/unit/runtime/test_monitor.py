@@ -15,7 +15,7 @@ from orbit.page.access import Access
 from orbit.runtime import monitor
 from orbit.runtime.address import Address, parse_address
 from orbit.runtime.monitor import CannotListen, Page, alive, answering, health, monitoring
-from tests.support.timeouts import time_out
+from tests.support.timeouts import time_limit_runs, time_out
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Pages
@@ -124,6 +124,55 @@ async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are
         await time_out(monitor.IDLE_S)
         assert await received(reader) == b""
         writer.close()
+
+
+async def echo(request):
+    return Page(HTTPStatus.OK, "application/json", json.dumps([request.query, request.form]).encode())
+
+
+def post(body, length=None, kind="application/x-www-form-urlencoded"):
+    return f"POST /?a=1 HTTP/1.1\r\nContent-Type: {kind}\r\nContent-Length: {length or len(body)}\r\n\r\n{body}"
+
+
+async def test_a_form_is_only_read_where_it_is_wanted():
+    long = "x" * (monitor.FORM_BYTES - len("name=%E5%8F%91+b&long="))
+    async with answering(ANY, echo, takes_forms=True) as address:
+        answer = await ask(address, post(f"name=%E5%8F%91+b&long={long}"))
+        assert json.loads(answer.partition(b"\r\n\r\n")[2]) == [{"a": "1"}, {"name": "发 b", "long": long}]
+        assert (await ask(address, "GET / HTTP/1.1\r\n\r\n")).endswith(b"[{}, null]")
+    async with answering(ANY, echo) as address:
+        assert (await ask(address, post("", length=10))).startswith(b"HTTP/1.1 405 ")
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"),
+    [
+        (post("", length=monitor.FORM_BYTES + 1), 413),
+        (post("x" * 4 * monitor.FORM_BYTES), 413),
+        (post("", length="-1"), 411),
+        (post("", length="9" * 5000), 411),
+        (post("a=1", length="3\r\nTransfer-Encoding: chunked"), 411),
+        (post("{}", kind="application/json"), 415),
+        (post("a=1").replace("POST", "PUT"), 405),
+    ],
+    ids=["announced", "sent", "negative", "endless", "chunked", "JSON", "PUT"],
+)
+async def test_anything_but_a_small_form_is_refused(sent, status):
+    async with answering(ANY, echo, takes_forms=True) as address:
+        assert (await ask(address, sent)).startswith(f"HTTP/1.1 {status} ".encode())
+
+
+async def test_a_slow_form_has_a_time_limit_and_keeps_nobody_out(monkeypatch):
+    monkeypatch.setattr(monitor, "FORM_S", 123.0)
+    monkeypatch.setattr(monitor, "CONNECTIONS", 1)
+    async with answering(ANY, echo, takes_forms=True) as address:
+        late, _ = await asyncio.gather(ask(address, post("a=", length=10)), time_out(monitor.FORM_S))
+        assert late.startswith(b"HTTP/1.1 408 ")
+
+        slow = asyncio.create_task(ask(address, post("a=", length=10)))
+        await time_limit_runs(monitor.FORM_S)
+        assert b"200 OK" in await ask(address, post("a=1"))
+        assert await slow == b""
 
 
 async def test_a_spare_connection_of_a_browser_gets_the_whole_time_for_its_answer(monkeypatch):

@@ -106,9 +106,10 @@ class Pages:
         """End a question to the database that is under way."""
         await self._figures.close()
 
-    def site(self, *, embedded: bool = False) -> Site:
+    def site(self, *, embedded: bool = False, behind_dashboard: bool = False) -> Site:
         """Return the site with all pages."""
-        return Site("orbit.server.web.pages", {"/": self.overview, "/find": self.find}, embedded=embedded)
+        views = {"/": self.overview, "/find": self.find}
+        return Site("orbit.server.web.pages", views, embedded=embedded, behind_dashboard=behind_dashboard)
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what has ended, and what waits in all queues."""

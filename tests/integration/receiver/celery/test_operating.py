@@ -88,9 +88,10 @@ async def assert_no_page_has_the_secret(client):
     while todo:
         if (url := todo.pop()) not in seen:
             seen.add(url)
-            answer = await client.get(url.copy_set_param("text", "1"))
+            answer = await client.get(url.copy_merge_params({"text": "1", "documents": "on"}))
             assert (answer.status_code < 500, SECRET in answer.text) == (True, False), url
-            todo += links(answer)
+            # The lists only differ in their conditions, of which there are very many combinations.
+            todo += [one for one in links(answer) if not (url.path == "/list" == one.path)]
 
 
 async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, chromium):
@@ -106,13 +107,11 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
 
         page = browser.page
         await browser.open(str(client.base_url))
-        assert await page.get_by_role("row", name="mail 4").count() == 1
-        assert "发票.开具" in await browser.text()
+        assert await page.get_by_role("row", name="mail").get_by_role("link", name="4", exact=True).count() == 1
+        assert "发票.开具" in (await client.get("/list?state=failed")).text
         if bookshop.is_embedded:
-            await browser.follow(page.get_by_role("link", name="Tasks", exact=True))
-            assert "发票.开具" in await browser.text()
             await browser.keep("embedded-page")
-        await page.get_by_label("Task or event").fill(CHARGE)
+        await page.get_by_label("Id or key of a task").fill(CHARGE)
         await browser.follow(page.get_by_role("button", name="Find"))
         if bookshop.is_embedded:
             await page.set_viewport_size({"width": 960, "height": 1010})
@@ -120,8 +119,10 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
                 await page.locator("pre", has_text="Traceback").evaluate(RELOCATE, str(folder))
             await browser.keep("celery-page")
         text = await browser.text()
+        await page.get_by_text("In the machinery").click()
+        await browser.follow(page.locator("details").get_by_role("link"))
         for wanted in ("bookshop.tasks.charge", "(1041, '****')", "'EUR'", "<503> for order 1041", "in call_provider"):
-            assert wanted in text
+            assert (wanted in text, wanted in await browser.text()) == (True, True)
         history = page.get_by_role("region", name="History").locator(".state")
         assert await history.all_inner_texts() == ["retried", "retried", "failed"]
         await page.set_viewport_size({"width": 360, "height": 700})

@@ -57,7 +57,7 @@ async def test_the_advice_for_a_held_task_releases_it(embedded, shop, tmp_path):
         await eventually(lambda: embedded.sql("SELECT 1 FROM receiver_joins WHERE state = 'held'"))
         (problem,) = json.loads(await shop.run("receiver status --json", code=1))["problems"]
         advice = problem[problem.rindex("orbit task retry") :]
-        assert advice in (await client.get("/")).text
+        assert advice in (await client.get("/machinery")).text
         assert "a has failed" in (await client.get("/find?id=b")).text
         assert Scraped(await scrape(worker))["receiver_flows", "held"] == 1
 
@@ -110,7 +110,7 @@ async def test_an_end_is_shown_as_an_ordinary_result(embedded, shop, tmp_path): 
             for celery_id, text in (("success", '>"the value"</pre>'), ("failure", '{"exception":"ValueError"')):
                 page = await client.get(path, params={"id": celery_id, "text": 1, "only": "results"})
                 assert (text in html.unescape(page.text), SECRET in page.text) == (True, False)
-        assert "orbit task retry member" in (await client.get("/")).text
+        assert "orbit task retry member" in (await client.get("/results")).text
         assert "waiting.report" in (await client.get("/find?id=callback")).text
 
         (tmp_path / "broken").unlink()

@@ -1,4 +1,4 @@
-"""The page and the metrics of `receiver work` also have those of its embedded node."""
+"""The pages and the metrics of a receiver also have those of its embedded node."""
 
 import html
 import os
@@ -24,14 +24,15 @@ from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import jobs
 from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import node_of
-from tests.support.receiver.process import message
+from tests.support.receiver.embedded import APP, node_of
+from tests.support.receiver.process import ReceiverProcess, message
 
 pytestmark = pytest.mark.long
 
 ANY_PORT = "127.0.0.1:0"
 PASSWORD = "a password of some length"
-PATHS = ("/", "/find?id=paid", "/tasks/", "/tasks/find?id=paid")
+PATHS = ("/", "/find?id=paid", "/tasks/", "/tasks/find?id=paid", "/list", "/results", "/tasks/orbit")
+VERDICT = re.compile(r"Everything works|No problem is known|\d problem|(good|bad)\.svg")
 SEND = f"""
 from {SITE}.wallets.tasks import credit, receipt
 credit.delay('ada', 5)
@@ -87,8 +88,24 @@ async def test_one_search_finds_tasks_with_and_without_a_result(embedded):
                 todo += links(seen[url])
         assert {str(url): one.status_code for url, one in seen.items() if one.status_code != 200} == {}
         assert {one.url.path for url, one in seen.items() if "only" in url.params} == {"/find"}
-        assert {"/", "/tasks/", "/page.css"} <= {url.path for url in seen}
+        assert {"/", "/list", "/results", "/events", "/tasks/orbit", "/page.css"} <= {url.path for url in seen}
         assert all("Content-Security-Policy" in one.headers for one in seen.values())
+
+        # Only the first page has a verdict, and the addresses of the former second one lead there.
+        assert {one.url.path for one in seen.values() if VERDICT.search(one.text)} == {"/"}
+        assert [(await client.get(path)).url.path for path in ("/tasks", "/tasks/")] == ["/", "/"]
+        assert {(await client.get(path)).status_code for path in ("/page.js", "/good.svg", "/bad.svg")} == {200}
+
+
+async def test_receiver_consume_keeps_its_two_overviews(embedded):
+    variables = embedded.variables | {"RECEIVER_HANDLER": APP}
+    async with embedded.working():
+        await charged(embedded, "paid")
+    async with ReceiverProcess("consume", "--page", ANY_PORT, variables=variables) as one, visitor(one) as client:
+        for path in ("/", "/tasks/"):
+            answer = await client.get(path)
+            assert (answer.url.path, bool(VERDICT.search(answer.text))) == (path, True)
+        assert (await client.get("/list")).status_code == 404
 
 
 async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
@@ -123,7 +140,7 @@ async def test_the_node_gives_its_pages_only_to_its_parent_and_loads_them_late(e
 async def test_many_visitors_add_one_connection_to_the_node(embedded):
     async with embedded.working("--page", ANY_PORT) as worker, visitor(worker) as client:
         await charged(embedded, "paid")
-        answers = await gather(*(client.get(path) for path in ("/tasks/", "/tasks/find?id=paid") * 8))
+        answers = await gather(*(client.get(path) for path in ("/tasks/orbit", "/tasks/find?id=paid") * 8))
         assert {one.status_code for one in answers} == {200}
         sessions = await embedded.sql(
             "SELECT attr_value AS name FROM performance_schema.session_connect_attrs"
@@ -137,17 +154,18 @@ async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedd
     async with embedded.working("--page", ANY_PORT, "--http", ANY_PORT) as worker, visitor(worker) as client:
         os.kill(node := node_of(worker.pid), signal.SIGSTOP)
         try:
-            tasks, results, search, text = await gather(
-                client.get("/tasks/"), client.get("/"), client.get("/find?id=later"), scrape(worker)
+            first, tasks, results, search, text = await gather(
+                *(client.get(path) for path in ("/", "/tasks/orbit", "/results", "/find?id=later")), scrape(worker)
             )
         finally:
             os.kill(node, signal.SIGKILL)
-        assert (tasks.status_code, results.status_code) == (503, 200)
+        assert (first.status_code, tasks.status_code, results.status_code) == (200, 503, 200)
+        assert "cannot be read" in first.text
         assert all("node does not answer" in one.text for one in (tasks, search))
-        assert "data-live" in tasks.text, "the page must come back by itself"
+        assert all("data-live" in one.text for one in (first, tasks)), "the page must come back by itself"
         assert ("receiver_build_info" in text, "orbit_build_info" in text) == (True, False)
         await worker.logged(message("the embedded node runs again"))
-        assert (await client.get("/tasks/")).status_code == 200
+        assert (await client.get("/tasks/orbit")).status_code == 200
 
 
 async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(embedded):
@@ -200,18 +218,19 @@ async def test_the_advice_of_a_django_site_works_as_typed(site, own_database, ch
             await browser.follow(page.get_by_role("button", name="Find"))
 
         await browser.open(line["url"])
-        await browser.follow(page.get_by_role("link", name="Tasks", exact=True))
-        command = shlex.split(await page.locator("pre", has_text="task retry").inner_text())
+        await browser.follow(page.get_by_role("link", name="The machinery"))
+        await browser.follow(page.get_by_role("link", name="Inside Orbit"))
         await search("WAITING")
         assert "waiting" in await browser.text()
         await search("FAILED")
         results = page.url
         await browser.follow(page.get_by_role("link", name="Attempts and payload"))
         assert "attempt 1" in await browser.text()
+        command = shlex.split(await page.locator("pre", has_text="task retry").inner_text())
         await browser.follow(page.get_by_role("link", name="Results of this task"))
         assert page.url.startswith(results)
         await page.set_viewport_size({"width": 360, "height": 700})
         assert await browser.overflow() == 0
     assert command[:4] == [PYTHON, "-m", "django", "orbit"]
-    await manage(*command[3:], variables=site)
     assert f"{PYTHON} -m django orbit task retry" in await manage("orbit", "task", "list", "--causes", variables=site)
+    await manage(*command[3:], variables=site)

@@ -1,0 +1,123 @@
+"""The dashboard at the address of `receiver work --page`, with the pages of the machinery behind it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from functools import partial
+from http import HTTPStatus
+from importlib import resources
+from typing import TYPE_CHECKING, Final
+
+from orbit.page.access import CSRF_FIELD, user_of
+from orbit.page.share import Share, following_tasks, uninterrupted
+from orbit.page.site import templates_of
+from orbit.runtime.monitor import EXCHANGE_S, Page
+from orbit.sdk import OrbitClient
+from receiver.dashboard import site
+from receiver.dashboard.visit import Connections, Unavailable, Visit
+from receiver.observe.page.facts import Facts
+from receiver.observe.page.views import Pages
+from receiver.observe.survey import CHECKS
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from orbit.page.access import Access
+    from orbit.page.site import View
+    from orbit.runtime.monitor import Address, Request
+    from receiver.observe.monitor import Monitor
+    from receiver.settings import ConsumeSettings
+
+ANSWER_S: Final = EXCHANGE_S - 0.5
+"""The rest of the server's time is for making the page and sending it."""
+AT_ONCE: Final = 2
+"""Further requests wait. All have one share of the time, so with many at once, none would be finished in time."""
+
+_STYLE: Final = "frame.css"
+_NO_BUTTONS: Final = "For buttons, start the worker with --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
+
+
+@asynccontextmanager
+async def page(
+    access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
+) -> AsyncIterator[Address]:
+    """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
+    facts, share = Facts(settings, client, monitor), Share()
+    machinery = Pages(facts, client, behind_dashboard=True)
+    dashboard = Dashboard(access, facts, client, share, machinery.links)
+    try:
+        with following_tasks():
+            async with machinery.site(dashboard.views(), share).served(access) as bound:
+                yield bound
+    finally:
+        await facts.close()
+
+
+class Dashboard:
+    """Turns a request into a visit, and puts a frame around the answer."""
+
+    def __init__(
+        self, access: Access, facts: Facts, client: OrbitClient, share: Share, machinery: Mapping[str, str]
+    ) -> None:
+        self._client = client
+        self._access, self._facts, self._share, self._machinery = access, facts, share, machinery
+        self._places = asyncio.Semaphore(AT_ONCE)
+        self._frame = templates_of("receiver.dashboard").get_template("frame.html")
+        self._style = (resources.files("receiver.dashboard") / "static" / _STYLE).read_bytes()
+
+    def views(self) -> dict[str, View]:
+        """Return the function for each path."""
+        return {f"/{_STYLE}": self._send_style} | {f"/{path}": self._send_page for path in site.PATHS}
+
+    async def _send_style(self, _: Request) -> Page:
+        return Page(HTTPStatus.OK, "text/css; charset=utf-8", self._style)
+
+    async def _send_page(self, request: Request) -> Page:
+        return await self._share.run(self._make_page(self._visit_of(request)))
+
+    def _visit_of(self, request: Request) -> Visit:
+        has_buttons = self._access.has_buttons
+        return Visit(
+            path=request.path.removeprefix("/"),
+            fields={**request.query, **(request.form or {})},
+            is_post=request.form is not None,
+            user=user_of(request),
+            may_change=has_buttons,
+            refusal="" if has_buttons else _NO_BUTTONS,
+            csrf=(CSRF_FIELD, self._access.csrf) if has_buttons else ("", ""),
+            machinery=self._machinery,
+        )
+
+    async def _make_page(self, visit: Visit) -> Page:
+        # `_connect` has a shorter limit, because it can say more about the reason.
+        found = await site.answer(visit, partial(self._connect, visit.user), within_s=EXCHANGE_S)
+        if isinstance(found, Page):
+            return found
+        fragment = site.render(found)
+        html = self._frame.render(fragment=fragment, styles=(_STYLE, site.STYLE), script=site.SCRIPT)
+        # A proxy that probes the first page must not take it away during an outage, when it is needed most.
+        return Page(fragment.status if visit.path else HTTPStatus.OK, "text/html; charset=utf-8", html.encode())
+
+    @asynccontextmanager
+    async def _connect(self, user: str) -> AsyncIterator[Connections]:
+        """Each visit has its own client, so it takes no connection to Orbit from the receiver."""
+        settings, credentials = self._facts.settings, self._client.credentials  # they can have been replaced
+        checks: dict[str, str | None] = {}
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                async with uninterrupted():  # /readyz waits for the same answer
+                    checks = await self._facts.monitor.checks()
+                async with (
+                    self._places,
+                    OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
+                ):
+                    yield Connections(settings, client, self._facts.lanes, {CHECKS: dict(checks)})
+        except TimeoutError:
+            raise Unavailable(_reason_of_delay(checks)) from None
+
+
+def _reason_of_delay(checks: Mapping[str, str | None]) -> str:
+    if failing := "; ".join(f"{name}: {problem}" for name, problem in checks.items() if problem):
+        return f"There was no answer in time. These checks of the worker fail: {failing}."
+    return "The database or Orbit has not answered in time, or this worker has too many visitors."
