@@ -28,6 +28,7 @@ from orbit.server.records.tables import (
     subscriptions,
     tasks,
 )
+from orbit.server.records.unmigrated import column_or_null
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -80,8 +81,8 @@ def _deliveries(name: str, phase: Phase) -> str:
 
 TASKS: Final = Statement(
     f"""
-    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, q.paused_names, {_age("waiting.oldest")},
-        waiting.number, leased.number, running.number, review.number
+    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, {column_or_null(queues.c.paused_names, "q.queue_id")},
+        {_age("waiting.oldest")}, waiting.number, leased.number, running.number, review.number
     FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id)
         {_tasks("waiting", TaskState.WAITING)}
         {_tasks("leased", TaskState.LEASED)}

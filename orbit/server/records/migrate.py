@@ -51,6 +51,8 @@ READ_BUDGET_S: Final = 5.0
 
 FIRST_COMPATIBLE: Final = "0028"
 """The revisions after this one only add. Nodes from before it need exactly their own revision."""
+_OLDEST_USABLE: Final = {"0047": "0043"}
+"""For a head revision, the oldest one on which its nodes work, without the newer features; see `unmigrated`."""
 
 TABLE_ACCESS_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
@@ -182,6 +184,8 @@ async def check_schema(pool: LanePool) -> None:
         if failure.errno != NO_SUCH_TABLE:
             raise
         found = {}
+    if len(found) == 1 and _OLDEST_USABLE.get(head_revision(), head_revision()) <= min(found) <= head_revision():
+        return
     if len(found) != 1 or not all(is_compatible(head_revision(), *row) for row in found.items()):
         raise UnknownSchema(
             f"the database has schema revision {', '.join(found) or 'none'}, but this version needs {head_revision()};"

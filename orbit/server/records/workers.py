@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.records.tables import attempts, tasks, worker_instances
+from orbit.server.records.unmigrated import column_or_null
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -17,11 +18,14 @@ WORKERS_MOST: Final = 1000
 TASKS_MOST: Final = 100
 
 _HELD: Final = "held.instance_id = worker.instance_id AND held.state IN ('LEASED', 'RUNNING')"
-COLUMNS: Final = ("instance_id", "name", "host", "pid", "queue_names", "capacity", "draining", "started_at", "seen_at")
+_DESCRIBED: Final = ("name", "host", "pid", "queue_names")
+_DESCRIPTION: Final = ", ".join(column_or_null(worker_instances.c[one], "worker.instance_id") for one in _DESCRIBED)
+COLUMNS: Final = ("instance_id", *_DESCRIBED, "capacity", "draining", "started_at", "seen_at")
 WITH_SESSION: Final = Statement(
     f"""
-    SELECT instance_id, name, host, pid, queue_names, capacity_max, drain, created_at, updated_at
-      FROM {worker_instances} AS worker FORCE INDEX (ix_worker_instances_session)
+    SELECT /*+ INDEX(worker ix_worker_instances_session) */
+           instance_id, {_DESCRIPTION}, capacity_max, drain, created_at, updated_at
+      FROM {worker_instances} AS worker
      WHERE queue_id = %s AND session_until > UTC_TIMESTAMP(6)
        AND (NOT drain OR EXISTS (SELECT 1 FROM {attempts} AS held FORCE INDEX (ix_attempts_instance) WHERE {_HELD}))
      ORDER BY session_until DESC
@@ -29,7 +33,8 @@ WITH_SESSION: Final = Statement(
     """,
     ("queue_id",),
 )
-"""A worker that drains and holds nothing will never work again. So it needs no message to say that it has stopped."""
+"""A worker that drains and holds nothing will never work again. So it needs no message to say that it has stopped.
+Unlike FORCE INDEX, the hint is no error before the migration has added the index."""
 HELD_TASKS: Final = Statement(
     f"""
     SELECT STRAIGHT_JOIN worker.instance_id, task.task_id
@@ -44,17 +49,16 @@ HELD_TASKS: Final = Statement(
 )
 _OF_LAST_ATTEMPTS: Final = Statement(
     f"""
-    SELECT STRAIGHT_JOIN task.task_id, worker.name
+    SELECT STRAIGHT_JOIN task.task_id, {column_or_null(worker_instances.c.name, "attempt.instance_id")}
       FROM {tasks} AS task FORCE INDEX (PRIMARY)
       JOIN {attempts} AS attempt FORCE INDEX (uq_attempts_epoch)
         ON attempt.task_id = task.task_id AND attempt.epoch = task.attempt_count
-      JOIN {worker_instances} AS worker FORCE INDEX (PRIMARY) ON worker.instance_id = attempt.instance_id
-     WHERE task.task_id IN (%s) AND worker.name IS NOT NULL
+     WHERE task.task_id IN (%s)
     """,
     ("task_ids",),
 )
 
 
-async def names_by_task(tx: Transaction, task_ids: Sequence[str]) -> dict[str, str]:
-    """Return the name of the worker of each task's last attempt, where there is one. Safe to cancel."""
+async def names_by_task(tx: Transaction, task_ids: Sequence[str]) -> dict[str, str | None]:
+    """Return the name of the worker of each task's last attempt, or None if it has no name. Safe to cancel."""
     return dict(await tx.fetch(_OF_LAST_ATTEMPTS, {"task_ids": task_ids})) if task_ids else {}

@@ -31,6 +31,7 @@ CHOSEN = {
     "tests/faults/commit/test_recovery.py": "test",
     "tests/faults/process/test_backlog_node_killed.py": "survives_a_killed_node",
     f"{_SERVER}/records/test_ledger.py": "not by_its_index",
+    f"{_SERVER}/records/test_unmigrated.py": "test",
     f"{_SERVER}/services/workers/test_claim.py": "not by_their_indexes",
     f"{_SERVER}/services/workers/test_commands.py": "test",
     f"{_SERVER}/services/workers/test_expiry.py": "test",

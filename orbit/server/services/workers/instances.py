@@ -11,7 +11,6 @@ cannot be undone. It only stops new assignments.
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -24,8 +23,8 @@ from orbit.protocol.worker.frames import Capability, Capacity, Description, Hell
 from orbit.server.decide import queue_names
 from orbit.server.decide.backlog import Backlog
 from orbit.server.records import instances as sql
-from orbit.server.records import queues as queue_sql
 from orbit.server.services.access import Caller, check_queue, succeeds
+from orbit.server.services.workers import descriptions
 from orbit.server.wake import instance_key
 
 if TYPE_CHECKING:
@@ -57,7 +56,8 @@ class Session:
     """One session of an instance, for one connection.
 
     The first capacity sets `groups` and `kinds_by_name`. `paused_names` is the queue's column as it was last read, and
-    `backlog` is replaced when one of these three changes.
+    `backlog` is replaced when one of these three changes. `unstored` is the description until the database has it.
+    Before the migration, each capacity tries again.
     """
 
     instance_id: str
@@ -73,6 +73,7 @@ class Session:
     groups: tuple[int, ...] = field(default=(), compare=False)
     kinds_by_name: queue_names.KindsByName = field(default_factory=dict, repr=False, compare=False)
     paused_names: str | None = field(default=None, compare=False)
+    unstored: Description | None = field(default=None, repr=False, compare=False)
 
     def lease_secret(self, attempt_id: str) -> Secret:
         """Calculate the secret of an attempt. The database only has its digest, so this is done again in each
@@ -153,8 +154,6 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
                 "now": now,
             },
         )
-        if capacity.description is not None:
-            await _describe(tx, session, capacity.description)
         return now
 
     if capacity.capacity > session.capacity_max:
@@ -168,10 +167,11 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
         if capacity.sequence != 1:
             raise ApiError(ErrorCode.INVALID_ARGUMENT, "body.description: needs the sequence 1")
         session.kinds_by_name = queue_names.described(capacity.description.queue_names)
-        if session.kinds_by_name:
-            await _remember_queue_names(platform, session)
+        session.unstored = capacity.description
     if capacity.sequence == 1:
         _choose_backlog(platform, session)
+    if session.unstored is not None and await descriptions.store(platform, session, session.unstored):
+        session.unstored = None
     now = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
     return _welcome(
         session,
@@ -188,48 +188,6 @@ def follow_pause(platform: Platform, session: Session, paused_names: str | None)
     if paused_names != session.paused_names:
         session.paused_names = paused_names
         _choose_backlog(platform, session)
-
-
-async def _describe(tx: Transaction, session: Session, description: Description) -> None:
-    own = set(session.capabilities)
-    served = sorted({one.name for one in description.queue_names if own.intersection(one.capabilities)})
-    await tx.execute(
-        sql.DESCRIBE,
-        {
-            "the_instance_id": session.instance_id,
-            "name": description.name,
-            "host": description.host,
-            "pid": description.pid,
-            "queue_names": json.dumps(served),
-        },
-    )
-
-
-async def _remember_queue_names(platform: Platform, session: Session) -> None:
-    """Store a new instance's queue names with its queue, where they outlast it. Safe to repeat and to cancel.
-
-    The queue's lock stops all of its tasks for a moment, so it is only taken for a change. It comes before the lock of
-    an instance, so this is a transaction of its own.
-    """
-    queue = {"queue_id": session.queue_id}
-
-    async def has_news(tx: Transaction) -> bool:
-        instance, kinds = await tx.together(
-            (sql.NAME, {"instance_id": session.instance_id}), (queue_sql.KINDS_BY_NAME, queue)
-        )
-        # A worker of the last deploy that only connects again must not overrule a newer one.
-        is_new = any(name is None for (name,) in instance.rows)
-        ((text,),) = kinds.rows
-        return is_new and queue_names.merged(text, session.kinds_by_name) != text
-
-    async def store(tx: Transaction) -> None:
-        await tx.fetch_one(queue_sql.LOCK, queue)
-        ((text,),) = await tx.fetch(queue_sql.KINDS_BY_NAME, queue)
-        merged = queue_names.merged(text, session.kinds_by_name)
-        await tx.execute(queue_sql.SET_KINDS_BY_NAME, {"id": session.queue_id, "kinds_by_name": merged})
-
-    if await platform.pool.read(has_news, budget_s=platform.limits.transaction_s):
-        await platform.pool.run_again(store, budget_s=platform.limits.transaction_s)
 
 
 def _choose_backlog(platform: Platform, session: Session) -> None:

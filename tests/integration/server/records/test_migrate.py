@@ -238,7 +238,9 @@ async def test_a_server_serves_a_compatible_schema_and_no_other(
     root = mysql.admin.with_database(migrated_dsn.database)
     await refused(empty_dsn)
     await check(migrated_dsn)
-    await admin.sql(root, "UPDATE alembic_version SET version_num = '0044'")
+    await admin.sql(root, "UPDATE alembic_version SET version_num = '0043'")
+    await check(migrated_dsn)  # it only lacks features
+    await admin.sql(root, "UPDATE alembic_version SET version_num = '0042'")
     await refused(migrated_dsn)
     await admin.sql(root, "UPDATE alembic_version SET version_num = '9999'")
     await check(migrated_dsn)
