@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import sys
 from functools import cache
 from typing import Any
 
@@ -34,6 +35,9 @@ def _trace(_thread: int) -> None:
     """Exchange asyncio's note whenever a greenlet of this thread waits or goes on.
 
     Only switches to and from gevent's hub count. SQLAlchemy's greenlets are part of their caller, and need its loop.
+
+    The hooks for async generators also belong to the thread. Without their exchange, the loop that has started last
+    would adopt the generators of all others, and close them at its end.
     """
     greenlet: Any = importlib.import_module("greenlet")
     hub, earlier = importlib.import_module("gevent").get_hub(), greenlet.gettrace()
@@ -41,11 +45,17 @@ def _trace(_thread: int) -> None:
     def switched(event: str, greenlets: tuple[Any, Any]) -> None:
         origin, target = greenlets
         if target is hub:
-            origin.orbit_loop = asyncio._get_running_loop()  # noqa: SLF001 - exported for other event loops
-            asyncio._set_running_loop(None)  # noqa: SLF001
-        elif origin is hub:
-            asyncio._set_running_loop(vars(target).pop("orbit_loop", None))  # noqa: SLF001
+            if (loop := asyncio._get_running_loop()) is not None:  # noqa: SLF001 - exported for other event loops
+                origin.orbit_loop = loop, sys.get_asyncgen_hooks()
+                _note(None, (None, None))
+        elif origin is hub and (noted := vars(target).pop("orbit_loop", None)) is not None:
+            _note(*noted)
         if earlier is not None:
             earlier(event, greenlets)
 
     greenlet.settrace(switched)
+
+
+def _note(loop: asyncio.AbstractEventLoop | None, hooks: tuple[Any, Any]) -> None:
+    asyncio._set_running_loop(loop)  # noqa: SLF001
+    sys.set_asyncgen_hooks(*hooks)
