@@ -213,7 +213,7 @@ integration: $(installed) ## Run the tests with real MySQL, sockets, processes a
 
 .PHONY: screenshots
 screenshots: $(installed) ## Write the images in docs/images again, after a change of a web page
-	@for page in receiver/observe/page receiver/celery/test_operating.py server/web/pages; do \
+	@for page in receiver/observe/page receiver/celery/test_operating.py receiver/dashboard server/web/pages; do \
 	  WRITE_SCREENSHOTS=1 pytest -k screenshot tests/integration/$$page || exit; \
 	done
 

@@ -6,6 +6,7 @@ installed     whether and where the project has installed the receiver
 config        the receiver's settings from Django's
 management/   `manage.py receiver` and `manage.py orbit`
 embedded/     the second app, for an Orbit in the project's database
+dashboard/    the third app, for "Tasks" in the admin
 project       the project's App, `app`
 discovery     finds each tasks.py
 outbox        submits a task inside `atomic`

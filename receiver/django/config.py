@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from contextlib import suppress
@@ -116,6 +117,15 @@ def from_running_django(
     if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != name_of(database):
         raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{alias()!r}] of Django; unset it")
     return found | with_backend(database, given)
+
+
+def project_variables() -> dict[str, str]:
+    """Return a copy of the environment with Django's settings. Raises SettingsError and InvalidDSN.
+
+    As for `manage.py receiver`, only Django's settings name the database.
+    """
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
+    return variables | from_running_django(variables)
 
 
 def with_backend(database: Mapping[str, Any], given: str | None) -> dict[str, str]:

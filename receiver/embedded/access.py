@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit.runtime.settings import Environment
 from receiver.embedded.child import EmbeddedFailed
@@ -12,12 +12,32 @@ from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, URL_VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.embedded.node import Node
+    from orbit.protocol.json.values import Secret
 
 _OF_SEPARATE: Final = (
     *(URL_VARIABLE, "ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE", "ORBIT_QUEUE_ID"),
     *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
 )
+NOT_RECORDED: Final = (
+    "the database has no embedded Orbit; run Django's `migrate`. If that has nothing to do, and no backup is being"
+    " loaded, run: receiver init --embedded"
+)
+
+
+class Reachable(Protocol):
+    """What a client needs to know of a node."""
+
+    url: str
+    token: Secret
+
+
+def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
+    """Whether the settings leave it to the database. Raises the errors of wrong settings."""
+    if asked_for:
+        refuse_url(variables)
+        return True
+    environment = Environment(variables)
+    return not any(map(environment.optional, _OF_SEPARATE)) and environment.optional_secret(DSN_VARIABLE) is not None
 
 
 def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
@@ -26,10 +46,7 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     The database is only asked if the settings have nothing of a separate Orbit. This blocks. Raises EmbeddedFailed,
     DatabaseError, and the errors of wrong settings.
     """
-    environment = Environment(variables)
-    if asked_for:
-        refuse_url(variables)
-    elif any(map(environment.optional, _OF_SEPARATE)) or environment.optional_secret(DSN_VARIABLE) is None:
+    if not may_be_embedded(variables, asked_for=asked_for):
         return False
     recorded = recorded_queue(variables) is not None
     if not recorded and has_tables(variables):
@@ -38,14 +55,11 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
         migrate(variables, check=True)
         recorded = recorded_queue(variables) is not None
     if asked_for and not recorded:
-        raise EmbeddedFailed(
-            "the database has no embedded Orbit; run Django's `migrate`. If that has nothing to do, and no backup is"
-            " being loaded, run: receiver init --embedded"
-        )
+        raise EmbeddedFailed(NOT_RECORDED)
     return recorded
 
 
-def variables_for(node: Node, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
+def variables_for(node: Reachable, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
     others = {name: value for name, value in variables.items() if name not in _OF_SEPARATE}
     own = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}

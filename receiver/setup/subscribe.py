@@ -36,24 +36,28 @@ async def subscribe(settings: Settings) -> Subscription:
 
     Safe to repeat, also after a cancellation. Raises OrbitError.
     """
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        return await _subscribe(settings, client)
+
+
+async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     queue_id = settings.credentials.queue_id
     # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
     # one that created the subscription, so a window that was changed since then causes no conflict, and is kept.
     key = f"{_KEY}{settings.consumer_name}.{queue_id}"
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
-    async with OrbitClient(settings.url, settings.credentials) as client:
-        for one in (await _visible(client)).subscriptions:
-            # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
-            if one.earlier_names and one.binding and one.binding.name == settings.consumer_name:
-                return one
-        try:
-            return await client.create_subscription(key, wanted)
-        except HTTPError as error:
-            if error.code != "IDEMPOTENCY_CONFLICT":
-                raise
-        # The subscription may have the earlier default window, which an older node takes for a different request.
-        return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
+    for one in (await _visible(client)).subscriptions:
+        # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
+        if one.earlier_names and one.binding and one.binding.name == settings.consumer_name:
+            return one
+    try:
+        return await client.create_subscription(key, wanted)
+    except HTTPError as error:
+        if error.code != "IDEMPOTENCY_CONFLICT":
+            raise
+    # The subscription may have the earlier default window, which an older node takes for a different request.
+    return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
 
 
 async def other_names(settings: Settings) -> list[str]:
@@ -73,18 +77,20 @@ async def _visible(client: OrbitClient) -> SubscriptionPage:
         return SubscriptionPage(subscriptions=[])
 
 
-async def located(settings: ConsumeSettings) -> ConsumeSettings:
+async def located(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
     """Return the settings with their subscription. If none is configured, ask Orbit for that of the name and queue.
 
     With a separate Orbit, this only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration
-    unless there is exactly one. Safe to cancel.
+    unless there is exactly one. Without a `client`, it opens its own. Safe to cancel.
     """
     if settings.subscription_id:
         return settings
-    async with OrbitClient(settings.url, settings.credentials) as client:
-        page = await client.list_subscriptions()
+    if client is None:
+        async with OrbitClient(settings.url, settings.credentials) as own:
+            return await located(settings, own)
+    page = await client.list_subscriptions()
     if settings.embedded and not page.subscriptions:  # so that `status` and `doctor` work before the first worker
-        return dataclasses.replace(settings, subscription_id=(await subscribe(settings)).subscription_id)
+        return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
     name, names = settings.consumer_name, _receivers(page, settings.credentials.queue_id)
     found = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(found) == 1:

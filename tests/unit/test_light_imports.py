@@ -42,6 +42,26 @@ def test_a_process_loads_only_what_it_uses(program, needed):
     assert HEAVY.intersection(loaded) == needed
 
 
+ADMIN = """
+import django.conf, sys
+apps = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes")]
+django.conf.settings.configure(INSTALLED_APPS=[*apps, "receiver.django", "receiver.django.embedded", *sys.argv[1:]])
+django.setup()
+from django.contrib import admin
+admin.site.urls
+print(*(name for name in sys.modules if name.partition(".")[0] != "django"))
+"""
+
+
+def test_the_dashboard_adds_only_its_entry_to_the_start_of_a_site():
+    def loaded(*apps):
+        command = [sys.executable, "-c", ADMIN, *apps]
+        return set(subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())
+
+    app = "receiver.django.dashboard"
+    assert loaded(app) - loaded() == {app, f"{app}.admin", f"{app}.apps", f"{app}.models"}
+
+
 @pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.handler", "receiver.outbox"])
 def test_a_lazy_name_is_what_type_checkers_are_told(name):
     package = import_module(name)

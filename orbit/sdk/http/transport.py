@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import lru_cache, partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import httpx
 import msgspec
@@ -88,6 +88,11 @@ def _connection(tls: ssl.SSLContext | None) -> Transport:
         verify=tls if tls is not None else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
         trust_env=False,
     )
+
+
+def to_application(application: Any) -> Transport:
+    """Return a transport that calls an ASGI application in the caller's task, without a socket."""
+    return httpx.ASGITransport(application)
 
 
 class HTTP:

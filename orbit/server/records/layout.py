@@ -10,9 +10,10 @@ import os
 from typing import Final
 
 from orbit.runtime.process.lifetime import say_error
+from orbit.server.records import choice
 
 VARIABLE: Final = "ORBIT_TABLES"
-_CHOSEN: Final = os.environ.get(VARIABLE) or "separate"
+_CHOSEN: Final = choice.settle(os.environ.get(VARIABLE) or "separate")
 if _CHOSEN not in {"separate", "embedded"}:
     # This happens during an import, where no command could catch an error and print it.
     say_error(f"error: {VARIABLE}: must be 'separate' or 'embedded', not {_CHOSEN!r}")

@@ -27,15 +27,15 @@ from orbit.runtime.process.lifetime import FAILURE, exit_now
 from orbit.runtime.process.loop import run
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.server.platform import Platform
-from orbit.server.records.migrate import MigrationError, UnknownSchema, check_schema, migrate
+from orbit.server.records.migrate import MigrationError, UnknownSchema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
 from orbit.server.run.embedded_login import ParentLogins
 from orbit.server.run.embedded_monitor import ForParent
-from orbit.server.run.fence import Fence, refuse_load, wait_for_load
+from orbit.server.run.fence import Fence, refuse_load
 from orbit.server.run.lease import limits_for
 from orbit.server.run.serve import server
-from orbit.server.run.startup import UnfitServer, check_server
+from orbit.server.run.startup import UnfitServer, check_embedded
 from orbit.server.services import embedded
 from orbit.server.wake import Wake
 
@@ -113,10 +113,7 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
     # Each lane also needs a connection to read, and the lookout has one. The page takes the place of an unused one.
     lanes = max(1, (request.connections - 1) // 2)
     async with LanePool(dsn, lanes, name="node", hosts=hosts, allowance=allowance) as pool:
-        await (wait_for_load if request.background else refuse_load)(pool)
-        await check_server(pool)
-        await check_schema(pool)
-        queue_id = await pool.read(embedded.queue_id, budget_s=limits.transaction_s)
+        queue_id = await check_embedded(pool, waits=request.background)
         platform = Platform(pool=pool, wake=Wake(), limits=limits, parent_token=Secret(request.token))
         app = create_app(platform, background=request.background)
         node = server(app, limits, lambda _: answer(Done(queue_id)))

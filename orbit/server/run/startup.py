@@ -1,4 +1,4 @@
-"""Refuse a MySQL server that can lose confirmed transactions, before the platform uses it."""
+"""Refuse a MySQL server that can lose confirmed transactions, or unfit tables, before the platform uses them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING
 from orbit.mysql.checks.server import Requirements, check_settings, explain
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
+from orbit.server.records.migrate import check_schema
+from orbit.server.run.fence import refuse_load, wait_for_load
+from orbit.server.services import embedded
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.server import Problem
@@ -36,3 +39,14 @@ async def check_server_of(dsn: DSN) -> None:
         await check_server(pool)
     finally:
         await pool.close()
+
+
+async def check_embedded(pool: LanePool, *, waits: bool = False) -> str:
+    """Return the id of an embedded Orbit's queue. While a dump is half loaded, this `waits` or fails. Safe to cancel.
+
+    Raises UnknownSchema, UnfitServer, NotInstalled, and the errors of `LanePool.read`.
+    """
+    await (wait_for_load if waits else refuse_load)(pool)
+    await check_server(pool)
+    await check_schema(pool)
+    return await pool.read(embedded.queue_id, budget_s=Limits().transaction_s)

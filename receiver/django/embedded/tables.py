@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from django.core.management import CommandError
@@ -22,14 +21,12 @@ def migrate(_apps: Any, editor: Any) -> None:
     if connection.alias != alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
         return
     # Django imports every migration for each `runserver` and each test run, which need none of this.
-    from receiver.django.config import from_running_django
+    from receiver.django.config import project_variables
     from receiver.embedded.child import EmbeddedFailed
     from receiver.embedded.install import install
-    from receiver.settings import DSN_VARIABLE, WRONG
+    from receiver.settings import WRONG
 
-    # As for `manage.py receiver`, only Django's settings name the database.
-    variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
     try:
-        install(variables | from_running_django(variables))
+        install(project_variables())
     except (EmbeddedFailed, DatabaseError, *WRONG) as error:
         raise CommandError(as_typed(str(error))) from None

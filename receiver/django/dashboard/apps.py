@@ -1,0 +1,42 @@
+"""The app's configuration, and its system check."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from typing import Any, Final
+
+from django.apps import AppConfig, apps
+from django.core import checks
+
+from receiver.django.installed import APP, EMBEDDED_APP
+
+NAME: Final = "receiver.django.dashboard"
+
+
+class DashboardConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
+    """Shows the project's tasks in the admin."""
+
+    name = NAME
+    label = "receiver_dashboard"
+    verbose_name = "Result Inbox"
+
+    def ready(self) -> None:
+        """Register the check."""
+        checks.register(_check)
+
+
+def missing() -> list[str]:
+    """Return a sentence for each app or extra that the pages lack. This imports none of them."""
+    found = [
+        f'"{NAME}" also needs "{name}" in INSTALLED_APPS.'
+        for name in ("django.contrib.admin", APP)
+        if not apps.is_installed(name)
+    ]
+    extra, modules = ("embedded", ["jinja2", "starlette"]) if apps.is_installed(EMBEDDED_APP) else ("web", ["jinja2"])
+    if not all(map(find_spec, modules)):
+        found.append(f"\"{NAME}\" needs an extra; run: pip install 'result-inbox[{extra}]'")
+    return found
+
+
+def _check(**_: object) -> list[Any]:
+    return [checks.Error(sentence, id="receiver_dashboard.E001") for sentence in missing()]

@@ -1,0 +1,76 @@
+"""The connections of one request, from the same settings as `manage.py receiver` has."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.pool import LanePool
+from orbit.sdk import OrbitClient
+from receiver.dashboard.visit import Connections, Unavailable
+from receiver.django.config import project_variables
+from receiver.django.installed import EMBEDDED_APP, is_embedded
+from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for
+from receiver.handler.call import VARIABLE
+from receiver.inbox.access import if_migrated
+from receiver.inbox.state import CALL_S
+from receiver.settings import URL_VARIABLE, WRONG, load_consume, load_dsn
+from receiver.setup.mode import embedded_queue
+from receiver.setup.subscribe import located
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from orbit.mysql.dsn import DSN
+
+LANES: Final = 2
+"""A page opens at most so many connections to read, and a button as many again to write."""
+_NAME: Final = "dashboard"
+_NO_ORBIT: Final = (
+    f'the settings name no Orbit, and the database has no embedded one; set {URL_VARIABLE}, or add "{EMBEDDED_APP}" to'
+    " INSTALLED_APPS. If a backup is being loaded, wait until that is over"
+)
+
+
+@asynccontextmanager
+async def connect(user: str) -> AsyncIterator[Connections]:
+    """Act on behalf of the user. Raises Unavailable, OrbitError and DatabaseError. Safe to cancel."""
+    async with AsyncExitStack() as stack:
+        try:
+            connections = await _open(stack, user)
+        except WRONG as error:
+            raise Unavailable(f"Check the settings. {error}") from None
+        yield connections
+
+
+async def _open(stack: AsyncExitStack, user: str) -> Connections:
+    variables = project_variables()
+    variables.pop(VARIABLE, None)  # reading the settings would import the handler
+    dsn, transport = load_dsn(variables), None
+    if await _uses_embedded(variables, dsn):
+        from receiver.django.dashboard.embedded import in_process
+
+        node = await stack.enter_async_context(in_process(dsn, variables, lanes=LANES, name=_NAME))
+        if not await _is_recorded(node.pool):
+            raise Unavailable(NOT_RECORDED)
+        variables, lanes, transport = variables_for(node, node.queue_id, variables), node.pool, node.transport
+    else:
+        lanes = await stack.enter_async_context(LanePool(dsn, LANES, name=_NAME))
+    settings = load_consume(variables)
+    client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
+    await stack.enter_async_context(client)
+    return Connections(await located(settings, client), client, lanes, {})
+
+
+async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
+    if not may_be_embedded(variables, asked_for=is_embedded()):
+        return False
+    if not is_embedded():  # `receiver init --embedded` works without the app
+        async with LanePool(dsn, 1, name=_NAME) as lanes:
+            if not await _is_recorded(lanes):
+                raise Unavailable(_NO_ORBIT)
+    return True
+
+
+async def _is_recorded(lanes: LanePool) -> bool:
+    return await if_migrated(lanes.read(embedded_queue, budget_s=CALL_S)) is not None
