@@ -101,7 +101,7 @@ async def _explain_refusal(client: OrbitClient, error: HTTPError, queue_name: st
             raise Failed("Orbit's node is too old to pause a queue name; upgrade it") from None
         return
     if error.code == ErrorCode.NOT_FOUND:
-        hint = f"the known ones are: {known}" if known else "none is known until a worker of 0.7.0 or later has run"
+        hint = f"the known ones are: {known}" if known else "migrate the tables, and run a worker of 0.7.0 or later"
         raise Failed(printable(f"no worker has described a queue with the name {queue_name!r}; {hint}")) from None
 
 
