@@ -74,7 +74,7 @@ async def overview(connections: Connections) -> Content:
 
 
 async def _survey(connections: Connections) -> Survey:
-    return await survey(*connections, compare_s=COMPARE_S, counts_day=False)
+    return await survey(*connections, compare_s=COMPARE_S, is_brief=True)
 
 
 async def _summary(connections: Connections) -> tuple[Reader, Summary] | str:

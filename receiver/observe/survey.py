@@ -73,14 +73,14 @@ async def survey(
     instance: dict[str, Any] | str,
     *,
     compare_s: float = COMPARE_S,
-    counts_day: bool = True,
+    is_brief: bool = False,
 ) -> Survey:
     """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
 
-    Only with `counts_day`, the work grows with the number of events.
+    For a page it `is_brief`: it does not count the events of the last day, and asks Orbit only for some waiting tasks.
     """
     database, backlog = await asyncio.gather(
-        answered(_database(lanes, client, settings, counts_day=counts_day)),
+        answered(_database(lanes, client, settings, counts_day=not is_brief)),
         answered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
     loss: dict[str, Any] | str = {}
@@ -91,7 +91,7 @@ async def survey(
         loss = await answered(_missing(check, coverage, compare_s))
         if database[SIGNS]["outbox"] is not None:
             rows = Outbox(lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
-            lost = await answered(latest_lost(client, rows, check.gone.removed_until))
+            lost = await answered(latest_lost(client, rows, check.gone.removed_until, is_brief=is_brief))
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
     checks = found.pop(CHECKS, {})
     if isinstance(backlog, str):

@@ -89,6 +89,14 @@ ANSWERED: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
 )
+UNANSWERED_KEYS: Final = sql(
+    "SELECT GROUP_CONCAT(CAST(o.operation_key AS BINARY) ORDER BY o.due_at SEPARATOR ' ')"
+    " FROM receiver_outbox AS o FORCE INDEX (by_state) LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " ON v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
+    " WHERE o.state = 'submitted' AND o.queue_id = $of_queue AND o.due_at >= $since"
+    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND v.task_id IS NULL"
+)
+"""One value costs the driver far less than a row for each key."""
 
 
 class Entry(NamedTuple):
@@ -280,6 +288,17 @@ class Outbox:
         async for _, entries in self._submitted(before or await self.now(), since):  # the relay goes on meanwhile
             yield entries
 
+    async def some_unanswered(self, since: datetime | None, most: int) -> list[Entry]:
+        """Return about `most` of the rows of `unanswered`, at equal distances. `since` is from `start_of_latest`."""
+        given: dict[str, Any] = {"names": await self._names() or [""], "since": since or datetime.min}  # noqa: DTZ901
+        found = []
+        for of_queue in (self._queue_id, NO_QUEUE):
+            ((text,),) = await self._fetch(UNANSWERED_KEYS, queue_id=self._queue_id, of_queue=of_queue, **given)
+            keys = [key for key in (text or "").split() if key.isascii()]
+            entries = await self.keyed(*keys[:: -(1 + len(keys) // most)])
+            found += [one for one in entries if one.queue_id == of_queue and one.state == State.SUBMITTED]
+        return found
+
     async def start_of_latest(self, count: int) -> datetime | None:
         """Return the time after which the last `count` rows were submitted, or None if there are not more than that.
 
@@ -305,7 +324,7 @@ class Outbox:
 
         A result counts under any receiver name.
         """
-        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
+        names = await self._names()
         async for page in self.pages(State.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             mine = [one for one in page if one.queue == self._queue_id]
             ids = [one.task_id for one in mine]
@@ -313,6 +332,10 @@ class Outbox:
                 row[0] for row in await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
             }
             yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
+
+    async def _names(self) -> list[str]:
+        """Return the names under which receivers have stored this queue's results."""
+        return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 
     async def _groups(self) -> list[list[str]]:
         return await if_migrated(self._fetch(GROUPS)) or []

@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 LATEST: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
+SPOT_CHECKS: Final = 100
+"""A page asks Orbit for about so many of these. A database that goes back loses an unbroken run of tasks, so only a
+short run in a long backlog can lie between two of them, and it is found when the backlog has shrunk."""
 COMPARE_S: Final = 20.0
 
 _TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver verify --platform"
@@ -46,7 +49,7 @@ class LatestLost(NamedTuple):
 
 
 async def latest_lost(
-    client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]]
+    client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]], *, is_brief: bool = False
 ) -> LatestLost:
     """Find lost tasks with bounded work. Raises OrbitError and NotCommitted. Safe to cancel."""
     since = await outbox.start_of_latest(LATEST)
@@ -54,8 +57,12 @@ async def latest_lost(
     unfinished = None
     try:
         async with asyncio.timeout(COMPARE_S):
-            async for page in lost_tasks(client, outbox, removed_until, since):
-                keys += (one.key for one in page)
+            if is_brief:
+                chosen = await outbox.some_unanswered(since, SPOT_CHECKS)
+                keys += (one.key for one in await _lost_among(client, chosen, removed_until))
+            else:
+                async for page in lost_tasks(client, outbox, removed_until, since):
+                    keys += (one.key for one in page)
     except MayNotAsk as error:
         unfinished = str(error)
     except TimeoutError:
@@ -75,14 +82,20 @@ async def lost_tasks(
     cancel.
     """
     async for entries in outbox.unanswered(since):
-        # The client joins these calls into a few requests.
-        known = await asyncio.gather(*(_in_orbit(client, one) for one in entries))
-        unknown = [one for one, has in zip(entries, known, strict=True) if not has]
-        # Asked afterwards, because retention goes on meanwhile.
-        if unknown and (until := await removed_until()):
-            removed = parse_time(until, "removed_until")
-            unknown = [one for one in unknown if not _may_be_removed(one, removed)]
-        yield unknown
+        yield await _lost_among(client, entries, removed_until)
+
+
+async def _lost_among(
+    client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
+) -> list[Entry]:
+    # The client joins these calls into a few requests.
+    known = await asyncio.gather(*(_in_orbit(client, one) for one in entries))
+    unknown = [one for one, has in zip(entries, known, strict=True) if not has]
+    # Asked afterwards, because retention goes on meanwhile.
+    if unknown and (until := await removed_until()):
+        removed = parse_time(until, "removed_until")
+        unknown = [one for one in unknown if not _may_be_removed(one, removed)]
+    return unknown
 
 
 async def removed_tasks(

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from orbit.protocol.http.causes import TaskCauses
 from orbit.protocol.http.celery import CeleryCall
 from orbit.protocol.http.tasks import (
     DeliveryState,
@@ -28,14 +29,16 @@ class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
 
     Usually, runs are left out that a retry has replaced, and so are Celery's announcements unless they have failed.
     That does not hold with `task_ids`, or with `unstored`. The latter finds the tasks whose result the subscription
-    has not acknowledged, if it has failed there or has an `exactly_once` body. `delayed` only concerns waiting tasks.
-    `since` and `until` limit the time at which a task has got its state.
+    has not acknowledged, if it has failed there or has an `exactly_once` body; `only_cause` leaves out those that have
+    failed there with another cause. `delayed` only concerns waiting tasks. `since` and `until` limit the time at which
+    a task has got its state.
     """
 
     subscription_id: Id
     states: Annotated[list[TaskState], Meta(min_length=1, max_length=7)] | UnsetType = UNSET
     task_ids: Annotated[list[Id], Meta(min_length=1, max_length=FOUND_MAX)] | UnsetType = UNSET
     unstored: bool = False
+    only_cause: Annotated[str, Meta(min_length=1, max_length=200)] | UnsetType = UNSET
     delayed: bool | UnsetType = UNSET
     handlers: Annotated[list[HandlerName], Meta(min_length=1, max_length=KINDS_MAX)] | UnsetType = UNSET
     handler_versions: Annotated[list[Name], Meta(min_length=1, max_length=KINDS_MAX)] | UnsetType = UNSET
@@ -99,8 +102,12 @@ class PeriodFigures(Struct, frozen=True, kw_only=True):
 
 
 class TaskFigures(Struct, frozen=True, kw_only=True):
-    """GET /v1/task-figures. The periods are in the order of time, and lack about the last minute."""
+    """GET /v1/task-figures. The periods are in the order of time, and lack about the last minute.
+
+    `causes` only has the tasks that no retry has replaced, and fewer of them than GET /v1/task-causes counts.
+    """
 
     kinds: list[KindFigures]
     hour: list[PeriodFigures]
     day: list[PeriodFigures]
+    causes: TaskCauses

@@ -7,7 +7,7 @@ tasks that an older node has changed, and ending a task costs nothing more.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,13 +22,15 @@ from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.tables import applications, attempts, audit, queues, tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from orbit.mysql.transaction import Transaction
 
 STATES: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED)
 COUNTED: Final = 10_000
 """So many of the newest tasks in each state are counted, so that the cost does not grow with the history."""
+OPEN_COUNTED: Final = 1000
+"""A count of only the open ones among them ends here. The older ones move up as these are repaired."""
 CAUSES: Final = 100
 """The most causes for each state."""
 
@@ -79,19 +81,28 @@ TO_REVIEW: Final = Statement(
     ("queue_ids",),
 )
 """For some queues, how many of the tasks that need review no retry has replaced. It reads only the newest ones."""
-COUNT: Final = Statement(
-    f"""
-    SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL), MAX(t.updated_at),
-        t.handler, t.carried, {_FACTS}
-    FROM (
-        SELECT task_id, handler, {_CARRIED} AS carried, attempt_count, error_code, updated_at
-        FROM {tasks} FORCE INDEX (ix_tasks_listed)
-        WHERE queue_id = %s AND application_id = %s AND state = %s
-        ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
-    ) AS t {_LAST_ATTEMPT}
-    GROUP BY t.handler, t.carried, t.error_code, a.outcome, said_exception, said_line, said_at
-    """,
-    ("queue_id", "application_id", "state"),
+_IN_STATE: Final = (
+    f"FROM {tasks} AS t FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s AND state = %s"
+)
+_NEWEST: Final = "ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC"
+_STREAM: Final = ("queue_id", "application_id", "state")
+
+
+def _by_cause(retried: str, condition: str, most: int) -> str:
+    return f"""
+        SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), {retried}, MAX(t.updated_at), t.handler, t.carried, {_FACTS}
+        FROM (
+            SELECT task_id, handler, {_CARRIED} AS carried, attempt_count, error_code, updated_at
+            {_IN_STATE} {condition} {_NEWEST} LIMIT {most}
+        ) AS t {_LAST_ATTEMPT}
+        GROUP BY t.handler, t.carried, t.error_code, a.outcome, said_exception, said_line, said_at
+    """
+
+
+COUNT: Final = Statement(_by_cause(f"SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL)", "", COUNTED), _STREAM)
+HORIZON: Final = Statement(f"SELECT updated_at {_IN_STATE} {_NEWEST} LIMIT 1 OFFSET {COUNTED - 1}", _STREAM)
+COUNT_OPEN: Final = Statement(
+    _by_cause("0", f"AND updated_at >= %s AND (SELECT 1 {_RETRY} LIMIT 1) IS NULL", OPEN_COUNTED), (*_STREAM, "since")
 )
 
 
@@ -122,24 +133,41 @@ async def of_attempts(tx: Transaction, task_id: str, count: int) -> dict[int, st
     return {epoch: cause_of(code, *facts) for epoch, code, *facts in rows if code}
 
 
-async def count(tx: Transaction, queue_id: str, application_id: str) -> TaskCauses:
+async def count(tx: Transaction, queue_id: str, application_id: str, *, only_open: bool = False) -> TaskCauses:
     """Count an application's tasks in a queue by state, handler and cause."""
     found = TaskCauses(causes=[], incomplete=[])
     for state in STATES:
-        groups: dict[tuple[str, str], TaskCause] = {}
-        rows = await tx.fetch(COUNT, {"queue_id": queue_id, "application_id": application_id, "state": state.value})
-        for number, retried, newest, own, carried, code, *facts in sorted(rows, key=lambda row: row[2]):
-            handler = carried if carried and name_of(carried) == carried else own  # a label can be any text
-            cause, at = cause_of(code or state.value, *facts), format_time(newest)
-            none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)
-            before = groups.get((handler, cause), none)
-            groups[handler, cause] = replace(
-                none,
-                open=before.open + number - int(retried),
-                retried=before.retried + int(retried),
-                error_codes=sorted({*(before.error_codes or ()), *([code] if code else [])}),
-            )
-        found.causes.extend(sorted(groups.values(), key=lambda one: (-one.open, one.handler, one.cause))[:CAUSES])
-        if len(groups) > CAUSES or sum(row[0] for row in rows) == COUNTED:
+        stream = {"queue_id": queue_id, "application_id": application_id, "state": state.value}
+        rows, has_more = await (_open_rows if only_open else _all_rows)(tx, stream)
+        groups = _groups_of(state, rows)
+        found.causes.extend(sorted(groups, key=lambda one: (-one.open, one.handler, one.cause))[:CAUSES])
+        if len(groups) > CAUSES or has_more:
             found.incomplete.append(state)
     return found
+
+
+async def _all_rows(tx: Transaction, stream: Mapping[str, str]) -> tuple[list[tuple[Any, ...]], bool]:
+    rows = await tx.fetch(COUNT, stream)
+    return rows, sum(row[0] for row in rows) == COUNTED
+
+
+async def _open_rows(tx: Transaction, stream: Mapping[str, str]) -> tuple[list[tuple[Any, ...]], bool]:
+    horizon = await tx.fetch_one(HORIZON, stream)
+    rows = await tx.fetch(COUNT_OPEN, {**stream, "since": horizon[0] if horizon else "1970-01-01"})
+    return rows, horizon is not None or sum(row[0] for row in rows) == OPEN_COUNTED
+
+
+def _groups_of(state: TaskState, rows: Sequence[tuple[Any, ...]]) -> list[TaskCause]:
+    groups: dict[tuple[str, str], TaskCause] = {}
+    for number, retried, newest, own, carried, code, *facts in sorted(rows, key=lambda row: row[2]):
+        handler = carried if carried and name_of(carried) == carried else own  # a label can be any text
+        cause, at = cause_of(code or state.value, *facts), format_time(newest)
+        none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)
+        before = groups.get((handler, cause), none)
+        groups[handler, cause] = replace(
+            none,
+            open=before.open + number - int(retried),
+            retried=before.retried + int(retried),
+            error_codes=sorted({*(before.error_codes or ()), *([code] if code else [])}),
+        )
+    return list(groups.values())

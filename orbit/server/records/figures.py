@@ -1,4 +1,4 @@
-"""Count a queue's tasks that have not ended, for each kind, and read the sums of those that have. No task is read."""
+"""Count a queue's tasks that have not ended, for each kind, and read the sums and the causes of those that have."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from orbit.protocol.http.due import COUNTED
 from orbit.protocol.http.search import KindFigures, PeriodFigures, TaskFigures
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.dispatch import PRIORITY_MAX
-from orbit.server.records import due, sums
+from orbit.server.records import causes, due, sums
 from orbit.server.records.schedules import CLOCK
 from orbit.server.records.tables import task_sums, tasks
 
@@ -53,15 +53,16 @@ ENDED: Final = with_names(
 )
 
 
-async def read(tx: Transaction, queue_id: str) -> TaskFigures:
+async def read(tx: Transaction, queue_id: str, application_id: str) -> TaskFigures:
     """Read the figures, with one statement for each kind that has waiting tasks."""
     ((now,),) = await tx.fetch(CLOCK)
     kinds: dict[tuple[str, ...], KindFigures] = {}
-    for _queue_id, _state, *values in await tx.fetch(due.KINDS, {"queue_id": queue_id}):
-        kind = dict(zip(_KIND, values, strict=True))
-        ((count, delayed, first),) = await tx.fetch(WAITING, {"queue_id": queue_id, "now": now, **kind})
+    waiting = [dict(zip(_KIND, row[2:], strict=True)) for row in await tx.fetch(due.KINDS, {"queue_id": queue_id})]
+    asked = [(WAITING, {"queue_id": queue_id, "now": now, **kind}) for kind in waiting]
+    for kind, answer in zip(waiting, await tx.together(*asked) if asked else [], strict=True):
+        ((count, delayed, first),) = answer.rows
         ready = count - int(delayed)
-        kinds[tuple(values)] = KindFigures(
+        kinds[tuple(kind.values())] = KindFigures(
             **kind,
             due=min(ready, COUNTED),
             delayed=min(int(delayed), COUNTED),
@@ -71,7 +72,8 @@ async def read(tx: Transaction, queue_id: str) -> TaskFigures:
         none = KindFigures(**dict(zip(_KIND, values, strict=True)))
         kinds[tuple(values)] = replace(kinds.get(tuple(values), none), running=count)
     hour, day = [await _periods(tx, queue_id, window, now) for window in ("hour", "day")]
-    return TaskFigures(kinds=list(kinds.values()), hour=hour, day=day)
+    failed = await causes.count(tx, queue_id, application_id, only_open=True)
+    return TaskFigures(kinds=list(kinds.values()), hour=hour, day=day, causes=failed)
 
 
 async def _periods(tx: Transaction, queue_id: str, window: str, now: datetime) -> list[PeriodFigures]:

@@ -86,9 +86,11 @@ UNSTORED: Final = with_names(
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ STRAIGHT_JOIN t.task_id FROM ({_UNACKNOWLEDGED}) AS d
         JOIN {events} AS e FORCE INDEX (PRIMARY) ON e.event_id = d.event_id
         JOIN {tasks} AS t FORCE INDEX (PRIMARY) ON t.task_id = e.task_id AND t.version = e.task_version
-    WHERE d.cause IS NOT NULL OR d.phase = {Phase.EXPIRED} OR (
-        LEFT(t.result, {len(HANDED_BACK) + 32}) = CONCAT($handed_back, t.task_id)
-        AND SUBSTRING(t.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}'
+    WHERE COALESCE(d.cause = $only_cause, TRUE) AND (
+        d.cause IS NOT NULL OR d.phase = {Phase.EXPIRED} OR (
+            LEFT(t.result, {len(HANDED_BACK) + 32}) = CONCAT($handed_back, t.task_id)
+            AND SUBSTRING(t.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}'
+        )
     )
     """
 )

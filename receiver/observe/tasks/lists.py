@@ -1,8 +1,8 @@
 """Lists of the user's tasks. Each place where a task can be is a source, and a page merges the sources.
 
 Every source has its own order and position. So a list is only roughly in the order of time, but going through it skips
-and repeats no task that stays as it is. A source can have many tasks that are not wanted, so a page has a time limit,
-and may then be short.
+and repeats no task that stays as it is. A source can have many tasks that are not wanted, so none is read on once all
+together have filled the page. A page also has a time limit, and may then be short.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -22,6 +22,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_time
+from receiver.inbox.attempts import RETRYING
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, Place, State, is_replaced
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.reader import Reader, Task
 
 SEARCH_S: Final = 1.0
+UNFINISHED: Final = (State.WAITING, State.SCHEDULED, State.RUNNING)
 
 Positions: TypeAlias = Mapping[str, str]
 """Where each source goes on, by its name. One that is missing is at its end, and an empty text is its start."""
@@ -54,7 +56,13 @@ _IN_OUTBOX: Final[Mapping[State | None, tuple[Sending, ...]]] = {
     State.FAILED: (Sending.REFUSED,),
     State.CANCELLED: (Sending.DISCARDED,),
 }
-_WITH_RESULTS: Final = (State.SCHEDULED, State.WAITING, State.RUNNING, State.FAILED)
+_UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
+_WITH_RESULTS: Final[Mapping[State, Mapping[str, Any]]] = {
+    State.SCHEDULED: _UNFINISHED_RESULTS,
+    State.WAITING: _UNFINISHED_RESULTS,
+    State.RUNNING: _UNFINISHED_RESULTS,
+    State.FAILED: {"unstored": True},
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +81,7 @@ class Filter:
     since: datetime | None = None
     until: datetime | None = None
     place: Place | None = None
+    is_urgent: bool | None = None
 
     def has(self, task: Task) -> bool:
         """Whether a task meets all conditions."""
@@ -80,6 +89,7 @@ class Filter:
         return (
             self.state in {None, task.status.state}
             and self.place in {None, task.status.place}
+            and self.is_urgent in {None, task.status.is_urgent}
             and self.queue in {"", task.queue}
             and self.cause in {"", task.status.cause}
             # Orbit counts tasks by the form that their names have there.
@@ -102,7 +112,7 @@ class _Batch(NamedTuple):
     next: str | None
 
 
-_Source: TypeAlias = Callable[[str, int], Awaitable[_Batch]]
+_Source: TypeAlias = Callable[[str, int], Coroutine[Any, Any, _Batch]]
 """Reads about so many tasks from a position."""
 
 
@@ -120,15 +130,35 @@ async def page_of(
     """Return the first page, or that from `positions`. Raises InvalidValue, and what `Reader` raises."""
     sources = _sources(reader, wanted)
     begins = dict.fromkeys(sources, "") if positions is None else {n: at for n, at in positions.items() if n in sources}
-    stop = time.monotonic() + within_s
-    try:
-        async with asyncio.TaskGroup() as group:
-            filling = {
-                name: group.create_task(_fill(sources[name], at, wanted, limit, stop)) for name, at in begins.items()
-            }
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
-    return merged({name: one.result() for name, one in filling.items()}, begins, limit)
+    batches = {name: _Batch([], at) for name, at in begins.items()}
+    stop, most = time.monotonic() + within_s, min(limit, FOUND_MAX)
+    while going_on := {name: one.next for name, one in batches.items() if one.next is not None}:
+        for name, batch in (await _read(sources, going_on, most)).items():
+            found = [(at, task) for at, task in batch.found if wanted.has(task)]
+            batches[name] = _Batch([*batches[name].found, *found], batch.next)
+        if sum(len(one.found) for one in batches.values()) >= limit or time.monotonic() > stop:
+            break
+        most = FOUND_MAX
+    return merged(batches, begins, limit)
+
+
+async def unfinished_outside(reader: Reader, most: int) -> list[Page]:
+    """Return about `most` of each sort of unfinished tasks that Orbit has not got yet, or takes for ended.
+
+    Each source is read once for all states. A page's `next` only says that there are more.
+    """
+    sources: dict[str, _Source] = {
+        "results": partial(_in_orbit, reader, _UNFINISHED_RESULTS, "results"),
+        "given-up": partial(_given_up, reader, only_requested=True),
+        **{f"outbox{one}": partial(_next_to_send, reader, one) for one in reader.outbox.queue_ids},
+    }
+    return [
+        Page(
+            [task for _, task in batch.found if task.status.state in UNFINISHED],
+            {} if batch.next is None else {name: batch.next},
+        )
+        for name, batch in (await _read(sources, dict.fromkeys(sources, ""), most)).items()
+    ]
 
 
 def merged(batches: Mapping[str, _Batch], begins: Positions, limit: int) -> Page:
@@ -149,17 +179,13 @@ def merged(batches: Mapping[str, _Batch], begins: Positions, limit: int) -> Page
     )
 
 
-async def _fill(source: _Source, begin: str, wanted: Filter, limit: int, stop: float) -> _Batch:
-    found: list[tuple[str, Task]] = []
-    position: str | None = begin
-    most = min(limit, FOUND_MAX)
-    while position is not None and len(found) < limit:
-        batch = await source(position, most)
-        found += [(at, task) for at, task in batch.found if wanted.has(task)]
-        position, most = batch.next, FOUND_MAX
-        if time.monotonic() > stop:
-            break
-    return _Batch(found, position)
+async def _read(sources: Mapping[str, _Source], positions: Positions, most: int) -> dict[str, _Batch]:
+    try:
+        async with asyncio.TaskGroup() as group:
+            reading = {name: group.create_task(sources[name](at, most)) for name, at in positions.items()}
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return {name: one.result() for name, one in reading.items()}
 
 
 def _sources(reader: Reader, wanted: Filter) -> dict[str, _Source]:
@@ -180,11 +206,14 @@ def _sources(reader: Reader, wanted: Filter) -> dict[str, _Source]:
             continue
         if wanted.place is not Place.RESULT:
             sources[f"orbit{number}"] = partial(_in_orbit, reader, {**conditions, **_IN_ORBIT[wanted.state]}, "orbit")
-        if wanted.state in _WITH_RESULTS:
-            sources[f"results{number}"] = partial(_in_orbit, reader, {**conditions, "unstored": True}, "results")
-    if wanted.state is State.FAILED:
+        if wanted.state in _WITH_RESULTS and wanted.place is not Place.ORBIT and wanted.is_urgent is not False:
+            unstored = {**conditions, **_WITH_RESULTS[wanted.state]}
+            sources[f"results{number}"] = partial(_in_orbit, reader, unstored, "results")
+    if wanted.place is Place.ORBIT:
+        return sources
+    if wanted.state is State.FAILED and wanted.is_urgent is not False:
         sources["quarantined"] = partial(_quarantined, reader)
-    if wanted.state in {State.FAILED, State.CANCELLED, State.WAITING}:
+    if wanted.state in {State.FAILED, State.CANCELLED, State.WAITING} and not wanted.is_urgent:
         sources["given-up"] = partial(_given_up, reader, only_requested=wanted.state is State.WAITING)
     return sources
 
@@ -226,6 +255,13 @@ async def _unsent(reader: Reader, state: Sending, queue_id: str, at: str, most: 
     tasks = await reader.of_unsent(own)
     found = [(_position(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
     return _Batch(found, _position(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == most else None)
+
+
+async def _next_to_send(reader: Reader, queue_id: str, _at: str, most: int) -> _Batch:
+    """The oldest rows tell for how long a queue's tasks have waited."""
+    rows = await reader.outbox.next_to_send(queue_id, most)
+    own = [one for one in rows if one.entry.queue in reader.outbox.queue_ids and not one.is_machinery]
+    return _Batch([("", task) for task in await reader.of_unsent(own)], "" if len(rows) == most else None)
 
 
 async def _held(reader: Reader, at: str, most: int) -> _Batch:

@@ -12,7 +12,7 @@ from orbit.protocol.http.due import COUNTED
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from receiver.observe.flows import HELD
-from receiver.observe.tasks.lists import Filter, page_of
+from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished_outside
 from receiver.observe.tasks.queues import Kind
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import Action, Place, State
@@ -28,18 +28,14 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.queues import Queues
     from receiver.observe.tasks.reader import Reader
 
-READ_MOST: Final = 200
+READ_MOST: Final = 50
 """Tasks that Orbit cannot count are read one by one, so many of each sort."""
 
-_UNFINISHED: Final = (State.WAITING, State.SCHEDULED, State.RUNNING)
 _NEEDY: Final = (
-    Filter(state=State.FAILED, place=Place.RESULT),
+    Filter(state=State.FAILED, place=Place.RESULT, is_urgent=True),
+    Filter(state=State.FAILED, place=Place.RESULT, is_urgent=False),
     Filter(state=State.FAILED, place=Place.OUTBOX),
     Filter(cause=HELD),
-)
-_UNCOUNTED: Final = (
-    *(Filter(state=state, place=Place.OUTBOX, flows=False) for state in (State.WAITING, State.SCHEDULED)),
-    *(Filter(state=state, place=Place.RESULT) for state in _UNFINISHED),
 )
 
 
@@ -97,10 +93,10 @@ class Verdict(NamedTuple):
 
 async def summary_of(reader: Reader) -> Summary:
     """Read the summary. Raises what `Reader` raises."""
-    causes, figures = await reader.client.list_task_causes(), await reader.client.get_task_figures()
+    figures = await reader.client.get_task_figures()
     needy = [await page_of(reader, wanted, READ_MOST) for wanted in _NEEDY]
-    unfinished = [await page_of(reader, wanted, READ_MOST) for wanted in _UNCOUNTED]
-    groups = [await _with_real_name(reader, one) for one in groups_in(causes)]
+    unfinished = await unfinished_outside(reader, READ_MOST)
+    groups = [await _with_real_name(reader, one) for one in groups_in(figures.causes)]
     groups += [one for page in needy for one in groups_of(page)]
     groups.sort(key=lambda one: (not one.is_urgent, one.cause != HELD, -one.count, one.name, one.cause))
     queues = queue_figures(reader.queues, figures, unfinished)
@@ -171,7 +167,7 @@ def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -
         if one.handler in ANNOUNCEMENTS:
             continue
         name = queues.name_of(Kind(one.handler, one.handler_version, one.payload_version))
-        for state, count in zip(_UNFINISHED, (one.due, one.delayed, one.running), strict=True):
+        for state, count in zip(UNFINISHED, (one.due, one.delayed, one.running), strict=True):
             counts[name, state] += count
             capped |= {(name, state)} if count >= COUNTED else set()
         if one.due_since:

@@ -48,6 +48,9 @@ PAGE: Final = sql(
     f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_WITH_ROWS}"
     " ORDER BY due_at DESC, operation_key DESC"
 )
+NEXT: Final = sql(
+    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT $most) AS oldest {_WITH_ROWS}"
+)
 KEYED: Final = sql(
     f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key IN ($keys) AND {_OWN}"
@@ -101,6 +104,11 @@ class UnsentTasks:
         """Return the rows that follow a `due_at` and a key, backwards. Roughly, the newest are first."""
         at, key = after or (None, "")
         reading = self._rows.fetch(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
+        return [_unsent(*row) for row in await if_migrated(reading) or ()]
+
+    async def next_to_send(self, of_queue: str, most: int) -> list[Unsent]:
+        """Return the first rows in the line of those that wait."""
+        reading = self._rows.fetch(NEXT, state=State.WAITING.value, of_queue=of_queue, most=most)
         return [_unsent(*row) for row in await if_migrated(reading) or ()]
 
     async def keyed(self, keys: Sequence[str]) -> list[Unsent]:

@@ -238,7 +238,7 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         "/v1/task-figures",
         None,
         None,
-        {"kinds": [], "hour": [], "day": []},
+        {"kinds": [], "hour": [], "day": [], "causes": {"causes": [], "incomplete": []}},
     ),
     "list_workers": (
         lambda client: client.list_workers(),

@@ -40,7 +40,7 @@ _AFTER_ALL_IDS: Final = "g"
 async def get_figures(platform: Platform, caller: Caller) -> TaskFigures:
     """Count the tasks on the caller's queue. Safe to cancel."""
     return await platform.pool.read(
-        lambda tx: figures.read(tx, caller.queue_id), budget_s=platform.limits.transaction_s
+        lambda tx: figures.read(tx, caller.queue_id, caller.application_id), budget_s=platform.limits.transaction_s
     )
 
 
@@ -88,6 +88,7 @@ def _values_of(request: SearchTasks, caller: Caller) -> dict[str, Any]:
         "subscription_id": request.subscription_id,
         "states": [one.value for one in dict.fromkeys(request.states or TaskState)],
         "delayed": None if request.delayed is UNSET else request.delayed,
+        "only_cause": request.only_cause or None,
         "any_handler": not request.handlers,
         "handlers": request.handlers or [""],
         "any_version": not request.handler_versions,
