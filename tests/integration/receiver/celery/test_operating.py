@@ -97,7 +97,7 @@ async def assert_no_page_has_the_secret(client):
 async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, chromium):
     async with (
         bookshop.working(SEND_TASKS) as (worker, client),
-        watched(chromium, viewport={"width": 960, "height": 755}) as browser,
+        watched(chromium, viewport={"width": 960, "height": 785}) as browser,
     ):
         await page_with(client, CHARGE, "task retry")
         assert "发票.开具" in await page_with(client, "发票 1038", "task retry")
@@ -108,19 +108,19 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         page = browser.page
         await browser.open(str(client.base_url))
         assert await page.get_by_role("row", name="mail").get_by_role("link", name="4", exact=True).count() == 1
-        assert "发票.开具" in (await client.get("/list?state=failed")).text
+        assert "发票.开具" in await browser.text()
         if bookshop.is_embedded:
             await browser.keep("embedded-page")
         await page.get_by_label("Id or key of a task").fill(CHARGE)
         await browser.follow(page.get_by_role("button", name="Find"))
+        text = await browser.text()
+        await page.get_by_text("In the machinery").click()
+        await browser.follow(page.locator("details").get_by_role("link"))
         if bookshop.is_embedded:
             await page.set_viewport_size({"width": 960, "height": 1010})
             for folder in (ROOT / "tests/support/bookshop", ROOT):  # the image must not depend on the checkout
                 await page.locator("pre", has_text="Traceback").evaluate(RELOCATE, str(folder))
             await browser.keep("celery-page")
-        text = await browser.text()
-        await page.get_by_text("In the machinery").click()
-        await browser.follow(page.locator("details").get_by_role("link"))
         for wanted in ("bookshop.tasks.charge", "(1041, '****')", "'EUR'", "<503> for order 1041", "in call_provider"):
             assert (wanted in text, wanted in await browser.text()) == (True, True)
         history = page.get_by_role("region", name="History").locator(".state")

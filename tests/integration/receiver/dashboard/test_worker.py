@@ -1,5 +1,8 @@
 """The dashboard at the address of `receiver work --page`."""
 
+import signal
+from asyncio import to_thread
+
 import pytest
 
 from orbit.server.services.access import Permission
@@ -9,6 +12,7 @@ from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, vi
 from tests.support.browser import watched
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
+from tests.support.receiver import gated_jobs
 from tests.support.receiver.dashboard import Shown, desk  # noqa: F401 - a fixture
 from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
@@ -97,3 +101,16 @@ async def test_without_the_permission_to_read_tasks_it_says_so_and_leads_to_the_
         machinery = shown(await client.get(first.link("The machinery")))
         results = await client.get(machinery.link("The results"))
         assert (machinery.status, results.status_code, "Newest events" in results.text) == (200, 200, True)
+
+
+@pytest.mark.long
+async def test_the_verdict_knows_a_failing_check_of_this_worker(own_database, tmp_path):
+    await own_database.install()
+    await own_database.commit(gated_jobs.ordinary.statement("gate", key="slow"))
+    options = {"app": f"{gated_jobs.__name__}:app", gated_jobs.FOLDER_VARIABLE: str(tmp_path)}
+    async with own_database.working("--page", ANY_PORT, "--drain", "5m", **options) as one, visitor(one) as client:
+        await eventually(lambda: to_thread((tmp_path / "calls").exists))
+        await eventually(lambda: client.get("/"), lambda answer: "verdict good" in answer.text)
+        one.send(signal.SIGTERM)
+        answer = await eventually(lambda: client.get("/"), lambda answer: "is stopping" in answer.text)
+        assert "verdict problem" in answer.text
