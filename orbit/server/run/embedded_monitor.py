@@ -74,9 +74,9 @@ class ForParent:
             # One lane, so that people who look cannot take more than one connection from the tasks.
             lanes = LanePool(self._dsn, 1, name="page", hosts=self._platform.pool.hosts, allowance=self._allowance)
             self._opened.push_async_callback(lanes.close)
-            pages = Pages(self._platform, lanes, self._open_monitor().depths)
+            pages = Pages(self._platform, lanes, self._open_monitor().depths, behind_dashboard=behind_dashboard)
             self._opened.push_async_callback(pages.close)
-            self._site = pages.site(embedded=True, behind_dashboard=behind_dashboard)
+            self._site = pages.site(embedded=True)
         return self._site
 
 

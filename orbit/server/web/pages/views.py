@@ -94,9 +94,17 @@ async def page(
 
 
 class Pages:
-    """Fills the templates."""
+    """Fills the templates. `behind_dashboard`, the overview leaves the verdict, causes and schedules to that."""
 
-    def __init__(self, platform: Platform, lanes: LanePool, depths: Callable[[], Awaitable[Depths | None]]) -> None:
+    def __init__(
+        self,
+        platform: Platform,
+        lanes: LanePool,
+        depths: Callable[[], Awaitable[Depths | None]],
+        *,
+        behind_dashboard: bool = False,
+    ) -> None:
+        self._behind_dashboard = behind_dashboard
         self._platform = platform
         self._lanes = lanes
         self._depths = depths
@@ -106,10 +114,10 @@ class Pages:
         """End a question to the database that is under way."""
         await self._figures.close()
 
-    def site(self, *, embedded: bool = False, behind_dashboard: bool = False) -> Site:
+    def site(self, *, embedded: bool = False) -> Site:
         """Return the site with all pages."""
         views = {"/": self.overview, "/find": self.find}
-        return Site("orbit.server.web.pages", views, embedded=embedded, behind_dashboard=behind_dashboard)
+        return Site("orbit.server.web.pages", views, embedded=embedded, behind_dashboard=self._behind_dashboard)
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what has ended, and what waits in all queues."""
@@ -145,6 +153,8 @@ class Pages:
             except DatabaseError:
                 return None
 
+        if self._behind_dashboard:
+            return {"handlers": await read(figures.read_handlers)}
         found = await asyncio.gather(
             read(figures.read_handlers),
             read(figures.read_schedules),

@@ -43,7 +43,7 @@ async def test_four_connections_are_enough_for_the_receiver_the_node_and_the_pag
 
     async def look():
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", timeout=60) as client:
-            return {(await client.get(path)).status_code for path in ("/", "/results", "/tasks/orbit") * 2}
+            return {(await client.get(path)).status_code for path in ("/", "/list", "/results", "/tasks/orbit") * 2}
 
     options = ("--concurrency", "2", "--page", f"127.0.0.1:{port}")
     async with embedded.working(*options, RECEIVER_MAX_CONNECTIONS=str(chosen)) as worker:
