@@ -125,6 +125,30 @@ async def test_a_half_loaded_dump_and_a_missing_migration_are_messages(site, ser
     assert "ERROR django.request" not in server.log.read_text(), "each would be a mail to the ADMINS"
 
 
+LOAD_BEGINS = f"""
+import asyncio
+from django.db import connection
+from receiver.django.dashboard.connections import connect
+from receiver.setup.mode import embedded_queue
+
+def move(old, new):
+    connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")
+
+async def request():
+    async with connect("alice") as (settings, client, lanes, _):
+        await asyncio.to_thread(move, "{LAST}", "not_yet_loaded")
+        changes = client.pause_queue(settings.credentials.queue_id), lanes.run(embedded_queue, budget_s=5)
+        print(*(type(one).__name__ for one in await asyncio.gather(*changes, return_exceptions=True)))
+        await asyncio.to_thread(move, "not_yet_loaded", "{LAST}")
+
+asyncio.run(request())
+"""
+
+
+async def test_a_load_that_begins_during_a_request_stops_its_changes(site):
+    assert (await site.manage("shell", "-c", LOAD_BEGINS)).split()[-2:] == ["HTTPError", "NotCommitted"]
+
+
 async def test_a_bug_shows_no_secret_although_the_site_has_debug(site):
     async with site.served("sync") as server, server.visitor("viewer") as viewer:
         await viewer.http.get("/break")

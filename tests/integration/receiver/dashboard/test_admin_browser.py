@@ -82,10 +82,11 @@ async def busy(site, server):
 async def test_screenshot_of_the_first_page(server, busy, alice, chromium):
     if os.environ.get(SCREENSHOTS):  # the charts lack the last minute
         await eventually(lambda: alice.open("./"), lambda page: "30 succeeded" in page.text, within_s=180)
-    async with watched(chromium, viewport={"width": 1100, "height": 1040}) as tab:
+    async with watched(chromium, viewport={"width": 1100, "height": 1130}) as tab:
         await log_in(tab, server)
         await tab.follow(tab.page.get_by_role("link", name="Tasks", exact=True))
         await tab.page.locator("#toggle-nav-sidebar").click()
+        await tab.page.evaluate("scrollTo(0, 0)")
         assert "1 task needs a person" in await tab.text()
         await tab.keep("dashboard")
 
