@@ -109,8 +109,6 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         await browser.open(str(client.base_url))
         assert await page.get_by_role("row", name="mail").get_by_role("link", name="4", exact=True).count() == 1
         assert "发票.开具" in await browser.text()
-        if bookshop.is_embedded:
-            await browser.keep("embedded-page")
         await page.get_by_label("Id or key of a task").fill(CHARGE)
         await browser.follow(page.get_by_role("button", name="Find"))
         text = await browser.text()
