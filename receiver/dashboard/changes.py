@@ -46,24 +46,21 @@ class Decision:
     value: str = ""
 
 
-async def carry_out(reader: Reader, decision: Decision, tasks: Sequence[Task]) -> list[Task]:
-    """Return the tasks that were changed. Others do not allow the action any more.
+async def carry_out(reader: Reader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
+    """Change the tasks that still allow the action, and add each to `changed`.
 
-    Raises OrbitError and DatabaseError, and may then have changed some.
+    Raises OrbitError and DatabaseError. `changed` then has those of which it is known.
     """
     allowed = [one for one in tasks if decision.action in one.status.actions]
     in_orbit, with_result, in_outbox = (
         [one for one in allowed if one.status.place is place] for place in (Place.ORBIT, Place.RESULT, Place.OUTBOX)
     )
-    return [
-        *await _change_runs(reader, decision, in_orbit),
-        *await _change_results(reader, decision.action, with_result),
-        *await _change_rows(reader, decision.action, in_outbox),
-    ]
+    await _change_runs(reader, decision, in_orbit, changed)
+    changed += await _change_results(reader, decision.action, with_result)
+    changed += await _change_rows(reader, decision.action, in_outbox)
 
 
-async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]) -> list[Task]:
-    changed: list[Task] = []
+async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
     left = iter(tasks)
 
     async def take_turns() -> None:
@@ -82,7 +79,6 @@ async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]
                 group.create_task(take_turns())
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
-    return changed
 
 
 async def _change_run(reader: Reader, decision: Decision, task_id: str) -> bool:

@@ -66,9 +66,8 @@ async def change_tasks(reader: Reader, visit: Visit) -> Content | Page:
     decision = _decision_in(fields, action)
     if not refs:
         return await _go_on(reader, visit, decision)
-    changed = await carry_out(reader, decision, await reader.by_refs(refs))
-    _record(visit, action, changed)
-    return _done(fields, action, len(changed), len(refs) - len(changed), refs)
+    changed = await _change(reader, visit, decision, await reader.by_refs(refs))
+    return _done(fields, action, changed, len(refs) - changed, refs)
 
 
 async def _ask(reader: Reader, action: Action, refs: Sequence[str], fields: Mapping[str, str]) -> Content:
@@ -136,9 +135,8 @@ async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | 
         while True:
             page = await page_of(reader, wanted, BATCH, positions)
             tasks = [one for one in page.tasks if decision.action in one.status.actions]
-            done = await carry_out(reader, decision, tasks)
-            _record(visit, decision.action, done)
-            positions, changed, skipped = page.next, changed + len(done), skipped + len(tasks) - len(done)
+            done = await _change(reader, visit, decision, tasks)
+            positions, changed, skipped = page.next, changed + done, skipped + len(tasks) - done
             if not positions or time.monotonic() >= stop:
                 break
     except (OrbitError, DatabaseError) as error:
@@ -157,11 +155,17 @@ async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | 
     return Content("progress.html", values)
 
 
-def _record(visit: Visit, action: Action, tasks: Sequence[Task]) -> None:
-    """Orbit's audit only has the changes that it makes itself."""
-    if tasks:
-        visit.record.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in tasks)}")
-        _log.info("tasks changed by a person", action=action.value, by=visit.user, ids=[one.id for one in tasks])
+async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Sequence[Task]) -> int:
+    """Return how many were changed. They are also recorded here, because Orbit's audit only has its own changes."""
+    changed: list[Task] = []
+    try:
+        await carry_out(reader, decision, tasks, changed)
+    finally:
+        if changed:
+            action = decision.action.value
+            visit.record.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
+            _log.info("tasks changed by a person", action=action, by=visit.user, ids=[one.id for one in changed])
+    return len(changed)
 
 
 def _back(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str:
