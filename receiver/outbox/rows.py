@@ -90,13 +90,13 @@ ANSWERED: Final = sql(
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
 )
 UNANSWERED_KEYS: Final = sql(
-    "SELECT GROUP_CONCAT(CAST(o.operation_key AS BINARY) ORDER BY o.due_at SEPARATOR ' ')"
+    "SELECT GROUP_CONCAT(CAST(o.operation_key AS BINARY) SEPARATOR ' ')"
     " FROM receiver_outbox AS o FORCE INDEX (by_state) LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " ON v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
     " WHERE o.state = 'submitted' AND o.queue_id = $of_queue AND o.due_at >= $since"
     " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND v.task_id IS NULL"
 )
-"""One value costs the driver far less than a row for each key."""
+"""One value costs the driver far less than a row for each key. The keys come in the order of the index."""
 
 
 class Entry(NamedTuple):

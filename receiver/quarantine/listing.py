@@ -18,9 +18,11 @@ _SMALL_BYTES: Final = 8192
 
 LAST_DISCARDED: Final = sql(
     f"SELECT discarded_at, {COLUMNS} {MINE} AND discarded_at IS NOT NULL"
+    " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
+"""A request for a retry has a time in the far future."""
 OUTLINES: Final = sql(
     f"SELECT delivery_id, IF(OCTET_LENGTH(event) <= {_SMALL_BYTES}, CAST(event AS BINARY),"
     " CAST(JSON_REMOVE(IF(JSON_VALID(event), event, '{}'),"
@@ -36,10 +38,13 @@ class Listing(Quarantine):
         """Return the entries of these deliveries, unless their events are stored."""
         return [entry_of(row) for row in await if_migrated(self._fetch(UNSTORED, ids=list(delivery_ids))) or ()]
 
-    async def last_discarded(self, after: tuple[datetime, str] | None, most: int) -> list[tuple[datetime, Entry]]:
+    async def last_discarded(
+        self, after: tuple[datetime, str] | None, most: int, *, only_requested: bool
+    ) -> list[tuple[datetime, Entry]]:
         """Return the discarded entries that are not stored, backwards from a time and an id, each with its time."""
         at, delivery_id = after or (None, "")
-        rows = await if_migrated(self._fetch(LAST_DISCARDED, at=at, after=delivery_id, most=most))
+        reading = self._fetch(LAST_DISCARDED, at=at, after=delivery_id, most=most, only_requested=only_requested)
+        rows = await if_migrated(reading)
         return [(row[0], entry_of(row[1:])) for row in rows or ()]
 
     async def outlines(self, delivery_ids: Sequence[str]) -> dict[str, str]:

@@ -133,7 +133,7 @@ _TAKE_REQUEST: Final = sql(
 _END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_NO_REQUEST}, {_DISCARDED_AGAIN} {_ONE}")
 _BODY_MARK: Final = f'"{exactly_once.MARK}":'
 _BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
-UNSTORED: Final = sql(f"SELECT {COLUMNS} {MINE} AND delivery_id IN ($ids) AND NOT {IS_STORED}")
+UNSTORED: Final = sql(f"SELECT /*+ INDEX(q PRIMARY) */ {COLUMNS} {MINE} AND delivery_id IN ($ids) AND NOT {IS_STORED}")
 _STATES: Final = sql(f"SELECT delivery_id, {_STATE} {MINE} AND delivery_id IN ($ids)")
 _ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")

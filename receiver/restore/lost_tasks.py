@@ -22,9 +22,10 @@ if TYPE_CHECKING:
 
 LATEST: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
+LATEST_BRIEFLY: Final = 10_000
 SPOT_CHECKS: Final = 100
-"""A page asks Orbit for about so many of these. A database that goes back loses an unbroken run of tasks, so only a
-short run in a long backlog can lie between two of them, and it is found when the backlog has shrunk."""
+"""A page renews itself, so it looks at fewer rows, and asks Orbit for about so many of those without a result. A
+database that goes back loses an unbroken run of tasks, so only a short run in a long backlog can lie between two."""
 COMPARE_S: Final = 20.0
 
 _TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver verify --platform"
@@ -52,7 +53,7 @@ async def latest_lost(
     client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]], *, is_brief: bool = False
 ) -> LatestLost:
     """Find lost tasks with bounded work. Raises OrbitError and NotCommitted. Safe to cancel."""
-    since = await outbox.start_of_latest(LATEST)
+    since = await outbox.start_of_latest(LATEST_BRIEFLY if is_brief else LATEST)
     keys: list[str] = []
     unfinished = None
     try:

@@ -22,6 +22,7 @@ from orbit.protocol.http.tasks import (
 
 FOUND_MAX: Final = 200
 KINDS_MAX: Final = 1000
+COUNTED: Final = 1000
 
 
 class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -82,7 +83,7 @@ class FoundTasks(Page, frozen=True, kw_only=True):
 
 
 class KindFigures(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The tasks of one kind that have not ended. Each number is counted up to that of `due.COUNTED`."""
+    """The tasks of one kind that have not ended. Each number is counted up to COUNTED."""
 
     handler: HandlerName
     handler_version: Name

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 STATES: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED)
 COUNTED: Final = 10_000
 """So many of the newest tasks in each state are counted, so that the cost does not grow with the history."""
-OPEN_COUNTED: Final = 1000
+OPEN_COUNTED: Final = 500
 """A count of only the open ones among them ends here. The older ones move up as these are repaired."""
 CAUSES: Final = 100
 """The most causes for each state."""

@@ -12,8 +12,7 @@ from msgspec.structs import replace
 
 from orbit.mysql.statement import with_names
 from orbit.protocol.celery import ANNOUNCEMENTS
-from orbit.protocol.http.due import COUNTED
-from orbit.protocol.http.search import KindFigures, PeriodFigures, TaskFigures
+from orbit.protocol.http.search import COUNTED, KindFigures, PeriodFigures, TaskFigures
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records import causes, due, sums

@@ -11,6 +11,8 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from orbit.mysql.statement import with_names
 from orbit.protocol.celery import ANNOUNCEMENTS, CONTINUED, HANDED_BACK, PAYLOAD_VERSION, WITH_END
 from orbit.server.decide.delivery import Phase
@@ -64,14 +66,20 @@ _OF_HANDLERS: Final = (
     " WHERE queue_id = $queue_id AND state = $state AND handler IN ($handlers)"
 )
 _ENOUGH: Final = f"LIMIT {LOOKED_AT + 1}"
-OF_HANDLERS: Final = with_names(f"{_OF_HANDLERS} AND ($any_version OR handler_version IN ($versions)) {_ENOUGH}")
+# One value costs the driver far less than a row for each id.
+_ALL_IDS: Final = "SELECT JSON_ARRAYAGG(task_id) FROM ({}) AS found"
+OF_HANDLERS: Final = with_names(
+    _ALL_IDS.format(f"{_OF_HANDLERS} AND ($any_version OR handler_version IN ($versions)) {_ENOUGH}")
+)
 _OF_KINDS: Final = f"{_OF_HANDLERS} AND handler_version IN ($versions) AND payload_version IN ($payload_versions)"
 # As in `due`, constants for all columns before the time let MySQL skip the tasks on the other side of it.
 WAITING: Final = {
     is_delayed: with_names(
-        f"({_OF_KINDS} AND concurrency_key IS NULL AND priority IN {tuple(range(PRIORITY_MAX + 1))}"
-        f" AND available_at {'>' if is_delayed else '<='} $now {_ENOUGH})"
-        f" UNION ALL ({_OF_KINDS} AND concurrency_key IS NOT NULL {_ENOUGH})"
+        _ALL_IDS.format(
+            f"({_OF_KINDS} AND concurrency_key IS NULL AND priority IN {tuple(range(PRIORITY_MAX + 1))}"
+            f" AND available_at {'>' if is_delayed else '<='} $now {_ENOUGH})"
+            f" UNION ALL ({_OF_KINDS} AND concurrency_key IS NOT NULL {_ENOUGH})"
+        )
     )
     for is_delayed in (True, False)
 }
@@ -147,16 +155,16 @@ async def in_state(tx: Transaction, state: str, values: Mapping[str, Any]) -> Fo
     """Return the wanted last runs in one state."""
     values = {**values, "state": state, "states": [state]}
     if (few := await _candidates(tx, state, values)) is not None and len(few) <= LOOKED_AT:
-        return await among(tx, [task_id for (task_id,) in few], values, any_run=False)
+        return await among(tx, few, values, any_run=False)
     horizon = next((Position(*row) for row in await _fetch(tx, HORIZON, values)), None)
     far, far_id = horizon or (values["since"], "")
     return Found([Position(*row) for row in await _fetch(tx, WALK, values, far=far, far_id=far_id)], horizon)
 
 
-async def _candidates(tx: Transaction, state: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]] | None:
+async def _candidates(tx: Transaction, state: str, values: Mapping[str, Any]) -> list[str] | None:
     """Return the tasks that the dispatch index says may be wanted, or None if it cannot narrow them down."""
     if state != "WAITING" or values["delayed"] is None:
-        return None if values["any_handler"] else await _fetch(tx, OF_HANDLERS, values)
+        return None if values["any_handler"] else await _ids(tx, OF_HANDLERS, values)
     kinds = [
         (handler, version, payload_version)
         for *_, handler, version, payload_version in await tx.fetch(due.KINDS, {"queue_id": values["queue_id"]})
@@ -168,7 +176,12 @@ async def _candidates(tx: Transaction, state: str, values: Mapping[str, Any]) ->
         return []
     handlers, versions, payload_versions = (sorted(set(column)) for column in zip(*kinds, strict=True))
     statement = WAITING[values["delayed"]]
-    return await _fetch(tx, statement, values, handlers=handlers, versions=versions, payload_versions=payload_versions)
+    return await _ids(tx, statement, values, handlers=handlers, versions=versions, payload_versions=payload_versions)
+
+
+async def _ids(tx: Transaction, statement: Statement, values: Mapping[str, Any], **more: Any) -> list[str]:
+    ((found,),) = await _fetch(tx, statement, values, **more)
+    return msgspec.json.decode(found or "[]", type=list[str])
 
 
 async def _fetch(

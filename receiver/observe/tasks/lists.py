@@ -32,9 +32,12 @@ from receiver.quarantine.rows import MOST as QUARANTINED_MOST
 from receiver.quarantine.rows import State as Keeping
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from receiver.observe.tasks.reader import Reader, Task
 
 SEARCH_S: Final = 1.0
+_FEW: Final = 10
 UNFINISHED: Final = (State.WAITING, State.SCHEDULED, State.RUNNING)
 
 Positions: TypeAlias = Mapping[str, str]
@@ -131,15 +134,31 @@ async def page_of(
     sources = _sources(reader, wanted)
     begins = dict.fromkeys(sources, "") if positions is None else {n: at for n, at in positions.items() if n in sources}
     batches = {name: _Batch([], at) for name, at in begins.items()}
-    stop, most = time.monotonic() + within_s, min(limit, FOUND_MAX)
-    while going_on := {name: one.next for name, one in batches.items() if one.next is not None}:
+
+    async def read_on(names: Iterable[str], most: int) -> None:
+        going_on = {name: at for name in names if (at := batches[name].next) is not None}
         for name, batch in (await _read(sources, going_on, most)).items():
             found = [(at, task) for at, task in batch.found if wanted.has(task)]
             batches[name] = _Batch([*batches[name].found, *found], batch.next)
-        if sum(len(one.found) for one in batches.values()) >= limit or time.monotonic() > stop:
+
+    stop, most = time.monotonic() + within_s, min(limit, FOUND_MAX)
+    # Most tasks are in Orbit, so beside these, a few from each other source usually reach back further than the page.
+    main = [name for name in begins if name.startswith("orbit")] or list(begins)
+    others = [name for name in begins if name not in main]
+    await read_on(main, most)
+    await read_on(others, min(most, _FEW))
+    await read_on(_used_up(batches, limit) & set(others), most)
+    while sum(len(one.found) for one in batches.values()) < limit and time.monotonic() < stop:
+        if all(one.next is None for one in batches.values()):
             break
-        most = FOUND_MAX
+        await read_on(begins, FOUND_MAX)
     return merged(batches, begins, limit)
+
+
+def _used_up(batches: Mapping[str, _Batch], limit: int) -> set[str]:
+    """Return the sources that have found some tasks, all of which belong on the page."""
+    newest = heapq.nlargest(limit, (changed_at(task) for batch in batches.values() for _, task in batch.found))
+    return {name for name, batch in batches.items() if batch.found and changed_at(batch.found[-1][1]) >= newest[-1]}
 
 
 async def unfinished_outside(reader: Reader, most: int) -> list[Page]:
@@ -288,9 +307,7 @@ async def _quarantined(reader: Reader, at: str, most: int) -> _Batch:
 
 
 async def _given_up(reader: Reader, at: str, most: int, *, only_requested: bool) -> _Batch:
-    """Those with a request for a retry come first."""
-    rows = await reader.quarantine.last_discarded(_pair_in(at), most)
-    rows = [(when, one) for when, one in rows if one.is_retry_requested or not only_requested]
+    rows = await reader.quarantine.last_discarded(_pair_in(at), most, only_requested=only_requested)
     positions = [_position(when, one.delivery_id) for when, one in rows]
     return _at_home(positions, await reader.of_refusals([one for _, one in rows]), has_more=len(rows) == most)
 

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, is_hashed
-from orbit.protocol.http.due import COUNTED
+from orbit.protocol.http.search import COUNTED
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from receiver.observe.flows import HELD
@@ -28,8 +28,10 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.queues import Queues
     from receiver.observe.tasks.reader import Reader
 
-READ_MOST: Final = 50
-"""Tasks that Orbit cannot count are read one by one, so many of each sort."""
+READ_MOST: Final = 200
+NEEDY_MOST: Final = 25
+"""Tasks that Orbit cannot count are read one by one: so many of each sort that has not ended, or that has a cause.
+The latter cost more, and the older ones move up as they are repaired."""
 
 _NEEDY: Final = (
     Filter(state=State.FAILED, place=Place.RESULT, is_urgent=True),
@@ -94,7 +96,7 @@ class Verdict(NamedTuple):
 async def summary_of(reader: Reader) -> Summary:
     """Read the summary. Raises what `Reader` raises."""
     figures = await reader.client.get_task_figures()
-    needy = [await page_of(reader, wanted, READ_MOST) for wanted in _NEEDY]
+    needy = [await page_of(reader, wanted, NEEDY_MOST) for wanted in _NEEDY]
     unfinished = await unfinished_outside(reader, READ_MOST)
     groups = [await _with_real_name(reader, one) for one in groups_in(figures.causes)]
     groups += [one for page in needy for one in groups_of(page)]

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.protocol.http.celery import CeleryCall
 
-SEARCHED: Final = 10_000
+SEARCHED: Final = 1000
 """Celery's ids have no index here, so they are only searched among so many of the newest rows."""
 _SMALL_BYTES: Final = 8192
 
@@ -57,7 +57,8 @@ KEYED: Final = sql(
 )
 WITH_TEXT: Final = sql(
     f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE} ORDER BY due_at DESC LIMIT {SEARCHED})"
-    f" AS newest {_WITH_ROWS} WHERE LOCATE($member, request) ORDER BY due_at DESC LIMIT 20"
+    f" AS newest {_WITH_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
+    " ORDER BY due_at DESC LIMIT 20"
 )
 REVOKED: Final = sql(
     "SELECT kind, target, MAX(revoked_at) FROM receiver_revocations WHERE kind IN ('id', 'key')"

@@ -43,6 +43,14 @@ async def test_a_full_outbox_is_not_read(desk):
     assert f"{READ_MOST}+ 1 h" in (await desk.open("./")).text, "the oldest rows tell the longest wait"
 
 
+async def test_older_tasks_in_orbit_come_after_many_newer_ones_in_the_outbox(desk):
+    async with desk.connect() as connections:
+        for number in range(3):
+            await connections.client.submit("shop.echo", 1, key=f"old{number}")
+    await desk.send(**{f"new{number}": echo.s(1) for number in range(14)})
+    assert [one[:3] for one in await desk.listed(limit=12)] == 14 * ["new"] + 3 * ["old"]
+
+
 async def test_lost_tasks_are_found_in_a_backlog_without_asking_for_each(desk, api):
     async with desk.connect() as connections:
         kept = (await connections.client.submit("shop.echo", 1)).task_id

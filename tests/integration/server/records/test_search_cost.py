@@ -5,7 +5,6 @@ from unittest.mock import patch
 import pytest
 
 from orbit.mysql.statement import Statement
-from orbit.protocol.http.due import COUNTED
 from orbit.protocol.http.search import SearchTasks
 from orbit.sdk import TaskState
 from orbit.server.records import causes
@@ -56,7 +55,7 @@ async def test_the_cost_has_a_bound(shop, platform_dsn):
     subscription_id, costs = await shop.subscribe(), []
     await add_tasks(shop, 3, handler="'rare'", updated_at=AGO)
     for _ in range(2):
-        await add_tasks(shop, COUNTED + 1, updated_at=AGO)
+        await add_tasks(shop, 2 * LOOKED_AT, updated_at=AGO)
         await add_tasks(shop, causes.COUNTED + 1, state="'FAILED'", updated_at=AGO)
         await add_tasks(shop, LOOKED_AT + 1, state="'SUCCEEDED'", updated_at=AGO)
         requests = [SearchTasks(subscription_id=subscription_id, **one) for one in SEARCHES]
