@@ -16,6 +16,7 @@ from bench.orbit import mysql_settings, run_folder
 from bench.receiver import START
 from orbit.protocol.json.values import new_id
 from orbit.sandbox import mysql_server
+from orbit.sandbox.mysql.server import Database
 from orbit.sandbox.processes.child import end, spawn, tail
 
 if TYPE_CHECKING:
@@ -56,6 +57,19 @@ class Embedded(System):
         finally:
             end(process)
 
+    def manage(self, *arguments: str) -> None:
+        """Run a command of the Django project that DJANGO_SETTINGS_MODULE names."""
+        command = [sys.executable, "-m", "django", *arguments]
+        done = subprocess.run(command, env=self.environ, cwd=ROOT, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise AgentFailed(f"{' '.join(arguments)} has failed\n{done.stderr}")
+
+    def another_account(self) -> DSN:
+        """Return a new account on the database, whose statements are not counted as the workers'."""
+        assert self.dsn.database is not None
+        database = Database(self.dsn.database, self.server.admin.with_database(self.dsn.database))
+        return self.server.create_account(database, ["ALL PRIVILEGES"])
+
     def statements(self) -> Counter[str]:
         """The number of statements of all workers and their nodes so far."""
         return statements(self.server.admin, self.dsn.user)
@@ -66,10 +80,15 @@ def running_embedded(run: Run) -> Iterator[Embedded]:
     """Start MySQL, and run `receiver init --embedded` on a new database. Both end with the context."""
     with run_folder() as folder, mysql_server() as server:
         run.uses("MySQL", mysql_settings(server.admin))
-        dsn = server.create_account(server.create_database("application"), ["ALL PRIVILEGES"])
-        system = Embedded(server, dsn, folder)
-        init = [sys.executable, "-c", START, "init", "--embedded"]
-        done = subprocess.run(init, env=system.environ, cwd=ROOT, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise AgentFailed(f"receiver init --embedded has failed\n{done.stderr}")
-        yield system
+        yield embedded_on(server, folder)
+
+
+def embedded_on(server: MySQLServer, folder: Path) -> Embedded:
+    """Run `receiver init --embedded` on a new database, which ends with the server."""
+    dsn = server.create_account(server.create_database("application"), ["ALL PRIVILEGES"])
+    system = Embedded(server, dsn, folder)
+    init = [sys.executable, "-c", START, "init", "--embedded"]
+    done = subprocess.run(init, env=system.environ, cwd=ROOT, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise AgentFailed(f"receiver init --embedded has failed\n{done.stderr}")
+    return system

@@ -11,8 +11,6 @@ set size (PSS) of the worker with its children and its node, which is read twice
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from functools import partial
@@ -21,7 +19,6 @@ from typing import TYPE_CHECKING, Final
 
 from bench.benchmarks.application import sender
 from bench.embedded import Embedded, running_embedded
-from bench.harness.agent import ROOT, AgentFailed
 from bench.harness.meters import pss_mib
 from bench.harness.rounds import Run, Sample, Side
 
@@ -62,10 +59,7 @@ def _project(run: Run, backend: str) -> Iterator[tuple[Embedded, Agent]]:
     """Yield a migrated project with this result backend, and its application."""
     with running_embedded(run) as system:
         system.environ |= {"DJANGO_SETTINGS_MODULE": "bench.agents.flows_settings", "CELERY_RESULT_BACKEND": backend}
-        migrate = [sys.executable, "-m", "django", "migrate"]
-        done = subprocess.run(migrate, env=system.environ, cwd=ROOT, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise AgentFailed(f"the project's migrations have failed\n{done.stderr}")
+        system.manage("migrate")
         with sender(system, system.server, system.dsn, "flows") as producer:
             yield system, producer
 

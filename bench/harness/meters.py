@@ -77,6 +77,21 @@ def statements(admin: DSN, user: str) -> Counter[str]:
         return Counter({str(kind): int(count) for kind, count in cursor.fetchall()})
 
 
+_LOAD: Final = """
+    SELECT SUM(COUNT_STAR), SUM(SUM_ROWS_EXAMINED), MAX(TOTAL_CONNECTIONS)
+    FROM performance_schema.events_statements_summary_by_user_by_event_name JOIN performance_schema.users USING (USER)
+    WHERE USER = %s AND EVENT_NAME LIKE 'statement/sql/%%'
+"""
+
+
+def database_load(admin: DSN, user: str) -> Counter[str]:
+    """How many statements one account has sent so far, how many rows they have examined, and its connections."""
+    with admin_cursor(admin) as cursor:
+        cursor.execute(_LOAD, (user,))
+        ((sent, examined, connections),) = cursor.fetchall()
+    return Counter({"statements": int(sent), "rows examined": int(examined), "connections": int(connections)})
+
+
 # The size of a table's file would include space that InnoDB has only reserved, which is much in a small table.
 _USED_BYTES: Final = """
     SELECT table_name, SUM(stat_value) * @@innodb_page_size FROM mysql.innodb_index_stats

@@ -124,6 +124,14 @@ def test_flows_are_compared_with_django_celery_results_and_with_smaller_ones():
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
 
 
+@pytest.mark.timeout(600)  # it sets up two projects, and waits for a routine that a worker runs once a minute
+def test_each_page_of_the_dashboard_is_compared_in_two_sizes():
+    # It fails unless each page has the content that it should have.
+    lines = bench("dashboard")
+    assert {(line["subject_name"], line["reference_name"]) for line in lines} == {("10,000", "100")}
+    assert {"first page", "no worker, first page"} < {line["case"] for line in lines}
+
+
 def test_delays_can_be_compared_with_a_release_that_has_no_embedded_orbit():
     lines = bench("delays", "--against=42c83482")
     assert len({line["case"] for line in lines}) == 4

@@ -1,0 +1,84 @@
+"""Django's admin in gunicorn, and a superuser who opens the dashboard's pages there."""
+
+from __future__ import annotations
+
+import re
+import socket
+import sys
+import urllib.request
+from contextlib import contextmanager
+from html import unescape
+from http import HTTPStatus
+from http.cookiejar import CookieJar
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.error import HTTPError
+from urllib.parse import urlencode, urljoin
+
+from bench.harness.agent import ROOT, START_S, AgentFailed
+from orbit.sandbox.processes.child import end, spawn
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from bench.embedded import Embedded
+
+USER: Final = "bench"
+PASSWORD: Final = "only for a benchmark"
+_DASHBOARD: Final = "admin/receiver_dashboard/tasks/"
+_APPLICATION: Final = "django.core.wsgi:get_wsgi_application()"
+
+
+class Shown(NamedTuple):
+    """The answer to a request."""
+
+    status: int
+    html: str
+
+    def found(self, pattern: str) -> str:
+        """Return what the pattern's group has matched. Raises AgentFailed."""
+        if (found := re.search(pattern, self.html)) is None:
+            raise AgentFailed(f"a page with the status {self.status} lacks {pattern!r}\n{self.html}")
+        return unescape(found[found.re.groups])
+
+    @property
+    def form(self) -> dict[str, str]:
+        """The hidden fields."""
+        fields = re.findall(r'<input type="hidden" name="([^"]*)" value="([^"]*)"', self.html)
+        return {name: unescape(value) for name, value in fields}
+
+
+class Browser:
+    """Keeps its cookies, and follows redirections."""
+
+    def __init__(self, url: str) -> None:
+        self._url = urljoin(url, _DASHBOARD)
+        handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(CookieJar())
+        self._opener = urllib.request.build_opener(*handlers)
+        form = self.open("/admin/login/").form | {"username": USER, "password": PASSWORD, "next": "/admin/"}
+        self.open("/admin/login/", form).found("Log out")
+
+    def open(self, link: str, form: Mapping[str, str] | None = None) -> Shown:
+        """Follow a link of the dashboard, or post a form to it."""
+        body = None if form is None else urlencode(form).encode()
+        try:
+            with self._opener.open(urljoin(self._url, link), body, START_S) as answer:
+                return Shown(HTTPStatus.OK, answer.read().decode())
+        except HTTPError as error:
+            with error:
+                return Shown(error.status or 0, error.read().decode())
+
+
+@contextmanager
+def browsing(system: Embedded) -> Iterator[tuple[Browser, str]]:
+    """Serve the project with one process. Yield a browser, and the database account that only this server uses."""
+    system.environ["DJANGO_SUPERUSER_PASSWORD"] = PASSWORD
+    system.manage("createsuperuser", "--noinput", f"--username={USER}", "--email=bench@example.com")
+    dsn = system.another_account()
+    environ = system.environ | {"ORBIT_RECEIVER_DSN": dsn.render()}
+    with socket.create_server(("127.0.0.1", 0)) as listener, (system.folder / "gunicorn.log").open("wb") as log:
+        command = [sys.executable, "-m", "gunicorn", "--bind=fd://0", "--no-control-socket", _APPLICATION]
+        process = spawn(command, environ=environ, folder=ROOT, stdin=listener.fileno(), stderr=log)
+        try:
+            yield Browser(f"http://127.0.0.1:{listener.getsockname()[1]}/"), dsn.user
+        finally:
+            end(process)
