@@ -69,7 +69,8 @@ async def test_results_that_were_given_up_do_not_hide_an_older_one_that_fails(de
         await desk.until(body="failed")
         await desk.send(final=debit.s("final"))
         await desk.until(final="failed")
-        await eventually(lambda: desk.task("final"), lambda one: not one.status.is_urgent)
+        # Until Orbit has learnt of the discard too, that is a problem of its own.
+        await eventually(lambda: desk.task("final"), lambda one: one.facts.run.delivery.state == "DISCARDED")
     others = {"delivery_id": "LPAD(n, 32, 'f')", "task_id": "LPAD(n, 32, 'e')"}
     await copy_row(desk, "receiver_quarantine", "discarded_at IS NOT NULL", range(250), **others)
     first = await desk.open("./")
