@@ -81,7 +81,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
             number = found["tasks_not_started"]
             say(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
         if number := found.get("tasks_failed"):
-            say(f"tasks that have failed: {number}; see: receiver tasks")
+            least = "at least " if found.get("tasks_failed_capped") else ""
+            say(f"tasks that have failed: {least}{number}; see: receiver tasks")
         if found.get("queue_paused"):
             say("the queue is paused, so no task starts; to go on, run: orbit queue resume")
     if wrong:
@@ -116,8 +117,10 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         summary, queues = tasks
         if queues.paused:
             found["paused_queues"] = sorted(queues.paused)
-        if failed := sum(one.count for one in summary.groups if one.state is State.FAILED):
-            found["tasks_failed"] = failed
+        if failed := [one for one in summary.groups if one.state is State.FAILED]:
+            found["tasks_failed"] = sum(one.count for one in failed)
+        if any(one.is_capped for one in failed):
+            found["tasks_failed_capped"] = True
         found["verdict"] = verdict_on(surveyed.all_problems, summary).sentence
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)

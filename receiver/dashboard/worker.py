@@ -18,7 +18,7 @@ from receiver.dashboard import site
 from receiver.dashboard.visit import Connections, Unavailable, Visit
 from receiver.observe.page.facts import Facts
 from receiver.observe.page.views import Pages
-from receiver.observe.survey import CHECKS
+from receiver.observe.survey import CHECKS, DOUBT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -112,7 +112,8 @@ class Dashboard:
                     self._places,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
-                    yield Connections(settings, client, self._facts.lanes, {CHECKS: dict(checks)})
+                    instance = {CHECKS: dict(checks), DOUBT: self._facts.monitor.health.oldest_doubt_s}
+                    yield Connections(settings, client, self._facts.lanes, instance)
         except TimeoutError:
             raise Unavailable(_reason_of_delay(checks)) from None
 

@@ -39,6 +39,8 @@ ANSWER_S: Final = 5.0
 COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
+DOUBT: Final = "doubt_s"
+"""Under these keys, a running receiver gives its checks, and the age of its oldest unconfirmed COMMIT."""
 SIGNS: Final = "signs"
 """The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
 _NO_TABLE: Final = (
@@ -116,6 +118,7 @@ async def survey(
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
+        doubt_s=found.pop(DOUBT, 0.0),
         lost_tasks=None if isinstance(lost, str) else lost.tasks,
         **signs,
     )

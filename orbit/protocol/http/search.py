@@ -103,7 +103,7 @@ class PeriodFigures(Struct, frozen=True, kw_only=True):
 
 
 class TaskFigures(Struct, frozen=True, kw_only=True):
-    """GET /v1/task-figures. The periods are in the order of time, and lack about the last minute.
+    """GET /v1/task-figures. The periods are in the order of time. Of about the last minute, COUNTED tasks count.
 
     `causes` only has the tasks that no retry has replaced, and fewer of them than GET /v1/task-causes counts.
     """

@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from orbit.server.records.schedules import CLOCK
 from orbit.server.records.tables import task_sums, tasks
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from collections.abc import Iterable
 
     from orbit.mysql.transaction import Transaction
 
@@ -50,6 +50,17 @@ ENDED: Final = with_names(
     " WHERE period_s = $period_s AND begins_at >= $first AND queue_id = $queue_id AND state <> 'CANCELLED'"
     f" AND handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} GROUP BY begins_at, good"
 )
+NOT_SUMMED: Final = with_names(
+    "SELECT MIN(updated_at), COUNT(*) FROM ("
+    f"SELECT updated_at, handler FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = $queue_id"
+    " AND application_id = $application_id AND state = $state AND updated_at >= $since"
+    f" ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}"
+    f") AS newest WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} GROUP BY LEFT(updated_at, 16)"
+)
+"""The sums stay a minute behind, and further while no worker runs. This counts the rest by minute."""
+
+_Ended: TypeAlias = tuple[datetime, bool, int]
+"""A time, whether the tasks have succeeded, and their number."""
 
 
 async def read(tx: Transaction, queue_id: str, application_id: str) -> TaskFigures:
@@ -70,16 +81,42 @@ async def read(tx: Transaction, queue_id: str, application_id: str) -> TaskFigur
     for *values, count in await tx.fetch(RUNNING, {"queue_id": queue_id}):
         none = KindFigures(**dict(zip(_KIND, values, strict=True)))
         kinds[tuple(values)] = replace(kinds.get(tuple(values), none), running=count)
-    hour, day = [await _periods(tx, queue_id, window, now) for window in ("hour", "day")]
+    # The sums come first, so that nothing is counted twice if they move on meanwhile.
+    summed = {window: await _summed(tx, queue_id, window, now) for window in sums.PERIODS}
+    rest = await _not_summed(tx, queue_id, application_id, sums.first_period("day", now))
+    hour, day = (_periods(window, now, [*summed[window], *rest]) for window in ("hour", "day"))
     failed = await causes.count(tx, queue_id, application_id, only_open=True)
     return TaskFigures(kinds=list(kinds.values()), hour=hour, day=day, causes=failed)
 
 
-async def _periods(tx: Transaction, queue_id: str, window: str, now: datetime) -> list[PeriodFigures]:
+async def _summed(tx: Transaction, queue_id: str, window: str, now: datetime) -> list[_Ended]:
+    values: dict[str, Any] = {
+        "period_s": sums.PERIODS[window][0],
+        "first": sums.first_period(window, now),
+        "queue_id": queue_id,
+    }
+    return [(begins_at, bool(good), int(number)) for begins_at, good, number in await tx.fetch(ENDED, values)]
+
+
+async def _not_summed(tx: Transaction, queue_id: str, application_id: str, first: datetime) -> list[_Ended]:
+    found: list[_Ended] = []
+    for state in ("SUCCEEDED", "FAILED", "NEEDS_REVIEW"):
+        stream = {"queue_id": queue_id, "application_id": application_id, "state": state}
+        watermark = await tx.fetch_one(sums.WATERMARK, {"name": " ".join(stream.values())})
+        rows = await tx.fetch(NOT_SUMMED, {**stream, "since": max(first, watermark[0]) if watermark else first})
+        found += [(at, state == "SUCCEEDED", number) for at, number in rows]
+    return found
+
+
+def _periods(window: str, now: datetime, ended: Iterable[_Ended]) -> list[PeriodFigures]:
     (period_s, count), first = sums.PERIODS[window], sums.first_period(window, now)
-    rows = await tx.fetch(ENDED, {"period_s": period_s, "first": first, "queue_id": queue_id})
-    ended = Counter({(begins_at, bool(good)): int(number) for begins_at, good, number in rows})
+    length = timedelta(seconds=period_s)
+    numbers: Counter[tuple[int, bool]] = Counter()
+    for at, is_good, number in ended:
+        numbers[(at - first) // length, is_good] += number
     return [
-        PeriodFigures(begins_at=format_time(at), succeeded=ended[at, True], failed=ended[at, False])
-        for at in (first + timedelta(seconds=period_s * place) for place in range(count))
+        PeriodFigures(
+            begins_at=format_time(first + place * length), succeeded=numbers[place, True], failed=numbers[place, False]
+        )
+        for place in range(count)
     ]

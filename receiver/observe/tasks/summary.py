@@ -8,9 +8,10 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, is_hashed
-from orbit.protocol.http.search import COUNTED
+from orbit.protocol.http.search import COUNTED, FOUND_MAX
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
+from orbit.sdk import ErrorCode, HTTPError
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished_outside
 from receiver.observe.tasks.queues import Kind
@@ -75,6 +76,7 @@ class Summary(NamedTuple):
     queues: list[QueueFigures]
     unserved: list[str]
     figures: TaskFigures
+    failing_schedules: list[str]
 
 
 class Level(StrEnum):
@@ -108,7 +110,22 @@ async def summary_of(reader: Reader) -> Summary:
         for one in queues
         if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
     ]
-    return Summary(groups, queues, unserved, figures)
+    return Summary(groups, queues, unserved, figures, await _failing_schedules(reader))
+
+
+async def _failing_schedules(reader: Reader) -> list[str]:
+    """An application without schedules needs no permission for them."""
+    names, after = [], None
+    try:
+        while True:
+            page = await reader.client.list_schedules(after=after, limit=FOUND_MAX)
+            names += [one.name for one in page.schedules if one.last_error]
+            if not (after := page.next or None):
+                return names
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        return []
 
 
 async def _with_real_name(reader: Reader, group: Group) -> Group:
@@ -206,6 +223,8 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
         parts.append(f"{_tasks(urgent, 'needs', 'need')} a person")
     if summary and summary.unserved:
         parts.append(f"no worker serves {', '.join(summary.unserved)}")
+    if summary and (count := len(summary.failing_schedules)):
+        parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
     if not parts and (failed := [one for one in groups if one.state is State.FAILED]):
         parts.append(f"the system works, but {_tasks(failed, 'has', 'have')} failed")
     level = Level.PROBLEM if problems else Level.ATTENTION if parts else Level.GOOD

@@ -5,9 +5,11 @@ import asyncio
 import pytest
 from celery import chord
 
+from orbit.server.records.tables import schedules
 from receiver.commands.status import collect
 from receiver.dashboard import decisions
 from receiver.observe.tasks.state import Place, State
+from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
 from tests.support.receiver.troubled_jobs import charge, credit, debit, echo, hand_over, mail, ship, step
@@ -139,6 +141,16 @@ async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_fail
         await desk.until(body="cancelled")
         await eventually(lambda: desk.open("./"), lambda page: page.title == "Everything works")
     assert (await desk.notes(), sorted(await desk.listed(state=State.CANCELLED))) == ([], ["b", "body", "unsent"])
+
+
+async def test_a_schedule_that_fails_is_in_the_verdict(desk, platform_dsn):
+    async with desk.reading() as reader:
+        await reader.client.schedule("nightly", "shop.tidy", None, cron="0 3 1 1 *")
+    assert (await desk.open("./")).title == "Everything works"
+    failing = f"UPDATE {schedules} SET last_error = 'its zone is gone' WHERE queue_id = %s"
+    await named_rows(platform_dsn, failing, desk.settings.credentials.queue_id)
+    assert (await desk.open("./")).title == "A schedule fails"
+    assert "its zone is gone" in (await desk.open("schedules")).text
 
 
 async def test_who_may_only_look_gets_no_button_and_changes_nothing(desk):

@@ -5,10 +5,12 @@ import random
 import pytest
 from msgspec import UNSET
 
+from orbit.mysql.pool import LanePool
 from orbit.protocol.http.search import SearchTasks
 from orbit.sdk import HTTPError, OrbitClient, TaskState
 from orbit.server.records.search import LOOKED_AT
 from orbit.server.records.tables import tasks
+from orbit.server.services.sums import add_up
 from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.support.database import admin
 from tests.support.receiver.process import subscribe
@@ -86,6 +88,19 @@ async def test_each_way_finds_all_wanted_tasks_once_and_in_order(shop):
 
     counts = {one.handler: (one.due, one.delayed) for one in (await shop.client.get_task_figures()).kinds}
     assert counts == {"rare": (0, 1), "one": (3, 0)}
+
+
+async def test_the_charts_count_each_task_once_before_and_after_it_is_in_the_sums(shop):
+    await shop.add([("one", "SUCCEEDED", False)] * 5 + [("one", "FAILED", False), ("celery.announce", "FAILED", False)])
+
+    async def counted():
+        day = (await shop.client.get_task_figures()).day
+        return sum(one.succeeded for one in day), sum(one.failed for one in day)
+
+    before = await counted()
+    async with LanePool(shop.dsn, 1, name="test") as pool:
+        await add_up(pool, 10)
+    assert before == await counted() == (5, 1)
 
 
 async def test_a_retry_takes_the_place_of_its_task(shop):
