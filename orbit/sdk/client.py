@@ -300,12 +300,13 @@ class OrbitClient(ScheduleMethods):
         query = query_of(after=after, limit=limit)
         return await self._http.call("GET", f"{_task(task_id)}/audit", AuditPage, query=query)
 
-    async def cancel_task(self, task_id: str) -> Task:
+    async def cancel_task(self, task_id: str, *, only_unstarted: bool = False) -> Task:
         """Cancel a task. If it is running, its worker is asked to stop, and `cancel_requested_at` is set.
 
-        Safe to repeat: later calls only return the current state of the task.
+        Safe to repeat: later calls only return the current state of the task. With `only_unstarted`, a task that runs
+        or is over is refused with STATE_CONFLICT, also after this call has cancelled it.
         """
-        return await self._tasks.cancel(checked_id(task_id, "task_id"))
+        return await self._tasks.cancel(checked_id(task_id, "task_id"), only_unstarted=only_unstarted)
 
     async def resolve_task(self, operation_key: str, task_id: str, resolution: ResolveTask, /) -> Task:
         """Record the outcome of a task that needs review. Safe to repeat with the same key and content."""

@@ -47,6 +47,11 @@ def version_of(queue_name: str) -> str:
     return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
+def name_in_version(version: str) -> str | None:
+    """Return the queue whose name `version_of` has written out, or None."""
+    return version.removeprefix("queue.") if version.startswith("queue.") else None
+
+
 def check_known(wanted: Iterable[str], known: Collection[str]) -> None:
     """Raise InvalidConfiguration for a queue that no task has, because the tasks that were meant would just wait."""
     for name in wanted:

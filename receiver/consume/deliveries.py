@@ -200,7 +200,7 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
         # A worker that has died could log nothing itself.
         if one.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
             about = {"task_id": one.event.task_id, "error_code": one.event.error_code, **_about(one)}
-            _log.warning("task needs review", **about, todo="run: orbit task list")
+            _log.warning("task needs review", **about, todo="decide on the dashboard, or run: receiver tasks")
     _report(tally, decision.applied.outcome, entries)
 
 

@@ -17,7 +17,7 @@ from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
 from receiver.inbox.access import named
-from receiver.observe.tasks.state import Action, Place
+from receiver.observe.tasks.state import Action, Place, State
 from receiver.outbox import revocations
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import CALL_S, Outbox
@@ -65,9 +65,8 @@ async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]
 
     async def take_turns() -> None:
         for task in left:
-            assert task.facts.run is not None
             try:
-                if await _change_run(reader, decision, task.facts.run.task.task_id):
+                if await _change_run(reader, decision, task):
                     changed.append(task)
             except HTTPError as error:
                 if error.code not in _CHANGED_MEANWHILE:
@@ -81,14 +80,17 @@ async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]
         raise errors.exceptions[0] from None
 
 
-async def _change_run(reader: Reader, decision: Decision, task_id: str) -> bool:
+async def _change_run(reader: Reader, decision: Decision, task: Task) -> bool:
+    assert task.facts.run is not None
+    task_id = task.facts.run.task.task_id
     if decision.action is Action.RETRY:
         # `orbit task retry --all` has the same key.
         return (await reader.client.retry_task(f"retry-of-{task_id}", task_id)).created
     if decision.action is Action.RESOLVE:
         await reader.client.resolve_task(f"resolution-of-{task_id}", task_id, _resolution(decision))
     else:
-        await reader.client.cancel_task(task_id)
+        # Who cancels a waiting task does not mean to interrupt it, if it has started a moment ago.
+        await reader.client.cancel_task(task_id, only_unstarted=task.status.state is not State.RUNNING)
     return True
 
 

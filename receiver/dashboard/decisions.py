@@ -36,7 +36,7 @@ from receiver.dashboard.fields import (
 from receiver.explanations import sentence
 from receiver.observe.tasks.history import is_ref
 from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.state import Action, Place
+from receiver.observe.tasks.state import Action, Place, State
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -49,6 +49,8 @@ STEP_S: Final = 2.0
 """No further tasks are counted or changed after this time, so that a request ends before any web server's limit."""
 BATCH: Final = 50
 SHOWN: Final = 20
+COUNTS: Final = ("changed", "stopping")
+"""A running task is only asked to stop, so it is counted apart."""
 
 _log: Final = get_logger(__name__)
 
@@ -63,18 +65,29 @@ async def change_tasks(reader: Reader, visit: Visit) -> Content | Page:
         raise InvalidValue("The selection", "is empty; tick the tasks that you mean")
     if not (visit.is_post and "confirmed" in fields):
         return await _ask(reader, action, refs, fields)
-    decision = _decision_in(fields, action)
+    try:
+        decision = _decision_in(fields, action)
+    except InvalidValue as error:
+        return await _ask(reader, action, refs, fields, mistake=str(error))
     if not refs:
         return await _go_on(reader, visit, decision)
-    changed = await _change(reader, visit, decision, await reader.by_refs(refs))
-    return _done(fields, action, changed, len(refs) - changed, refs)
+    tasks = [one for one in await reader.by_refs(refs) if _is_as_asked(one, fields)]
+    counts = await _change(reader, visit, decision, tasks)
+    return _done(fields, action, counts, len(refs), refs)
 
 
-async def _ask(reader: Reader, action: Action, refs: Sequence[str], fields: Mapping[str, str]) -> Content:
+def _is_as_asked(task: Task, fields: Mapping[str, str]) -> bool:
+    """The question has marked the tasks that were running. What it has said of another is not true once that runs."""
+    return task.status.state is not State.RUNNING or fields.get(task.ref) == State.RUNNING
+
+
+async def _ask(
+    reader: Reader, action: Action, refs: Sequence[str], fields: Mapping[str, str], mistake: str = ""
+) -> Content:
     conditions = conditions_in(fields)
     if refs:
         found, is_complete = await reader.by_refs(refs), True
-        carried = dict.fromkeys((one.ref for one in found if action in one.status.actions), "on")
+        carried = {one.ref: one.status.state.value for one in found if action in one.status.actions}
     else:
         wanted = filter_in(fields, reader.now)
         wanted = replace(wanted, until=min(wanted.until or reader.now, reader.now))
@@ -85,6 +98,7 @@ async def _ask(reader: Reader, action: Action, refs: Sequence[str], fields: Mapp
     tasks = [one for one in found if action in one.status.actions]
     values = {
         "action": action,
+        "mistake": mistake,
         "count": len(tasks),
         "is_complete": is_complete,
         "left_out": max(len(refs), len(found)) - len(tasks),
@@ -97,7 +111,7 @@ async def _ask(reader: Reader, action: Action, refs: Sequence[str], fields: Mapp
         | ({"total": str(len(tasks))} if is_complete else {}),
         "back": _back(fields, refs),
     }
-    return Content("confirm.html", values)
+    return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if mistake else HTTPStatus.OK)
 
 
 async def _count(reader: Reader, wanted: Filter) -> tuple[list[Task], bool]:
@@ -119,8 +133,8 @@ def _decision_in(fields: Mapping[str, str], action: Action) -> Decision:
     value = fields.get("value", "").strip() if outcome is Resolution.SUCCEEDED else ""
     try:
         is_none = not value or strict.parse(value.encode(), max_bytes=len(value.encode())) is None
-    except InvalidJSON as error:
-        raise InvalidValue("The value", f'must be JSON, such as 17 or "sent": {error.reason}') from None
+    except InvalidJSON:
+        raise InvalidValue("The value", 'must be JSON, such as 17, or "sent" with its quotation marks') from None
     return Decision(action, outcome, text_in(fields, "note").strip(), "" if is_none else value)
 
 
@@ -129,24 +143,23 @@ async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | 
     if not fields.get("last"):
         raise InvalidValue("The form", "must be that of the question before")
     wanted = filter_in({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
-    positions, changed, skipped = positions_in(fields), count_in(fields, "changed"), count_in(fields, "skipped")
+    positions, counts = positions_in(fields), Counter({name: count_in(fields, name) for name in COUNTS})
     stop, trouble = time.monotonic() + STEP_S, None
     try:
         while True:
             page = await page_of(reader, wanted, BATCH, positions)
-            tasks = [one for one in page.tasks if decision.action in one.status.actions]
-            done = await _change(reader, visit, decision, tasks)
-            positions, changed, skipped = page.next, changed + done, skipped + len(tasks) - done
+            counts += await _change(reader, visit, decision, page.tasks)
+            positions = page.next
             if not positions or time.monotonic() >= stop:
                 break
     except (OrbitError, DatabaseError) as error:
         trouble = sentence(error)
     if positions is not None and not positions:
-        return _done(fields, decision.action, changed, skipped, [])
-    progress = {"from": field_of(positions) if positions else "", "changed": str(changed), "skipped": str(skipped)}
+        return _done(fields, decision.action, counts, count_in(fields, "total"), [])
+    progress = {"from": field_of(positions) if positions else "", **{name: str(counts[name]) for name in COUNTS}}
     values = {
         "action": decision.action,
-        "changed": changed,
+        "changed": counts.total(),
         "total": count_in(fields, "total"),
         "trouble": trouble,
         "carried": {name: value for name, value in {**fields, **progress}.items() if name != visit.csrf[0]},
@@ -155,8 +168,8 @@ async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | 
     return Content("progress.html", values)
 
 
-async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Sequence[Task]) -> int:
-    """Return how many were changed. They are also recorded here, because Orbit's audit only has its own changes."""
+async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Sequence[Task]) -> Counter[str]:
+    """Return the `COUNTS`. The tasks are also recorded here, because Orbit's audit only has its own changes."""
     changed: list[Task] = []
     try:
         await carry_out(reader, decision, tasks, changed)
@@ -165,7 +178,7 @@ async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Seque
             action = decision.action.value
             visit.record.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
             _log.info("tasks changed by a person", action=action, by=visit.user, ids=[one.id for one in changed])
-    return len(changed)
+    return Counter("stopping" if one.status.state is State.RUNNING else "changed" for one in changed)
 
 
 def _back(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str:
@@ -177,8 +190,9 @@ def _back(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str
     return link("list", conditions_in(fields), more)
 
 
-def _done(fields: Mapping[str, str], action: Action, changed: int, skipped: int, refs: Sequence[str]) -> Page:
-    return see_other(_back(fields, refs, done=action, changed=changed, skipped=skipped))
+def _done(fields: Mapping[str, str], action: Action, counts: Counter[str], asked: int, refs: Sequence[str]) -> Page:
+    """`asked` is the number that the question has named, or 0."""
+    return see_other(_back(fields, refs, done=action, **counts, skipped=max(0, asked - counts.total())))
 
 
 async def change_queue(reader: Reader, visit: Visit) -> Content | Page:

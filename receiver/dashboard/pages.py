@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -17,7 +18,7 @@ from orbit.sdk import OrbitError
 from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
 from receiver.explanations import sentence
 from receiver.observe.survey import survey
-from receiver.observe.tasks.history import find, history_for, is_ref
+from receiver.observe.tasks.history import find, find_earlier_step, history_for, is_ref
 from receiver.observe.tasks.lists import page_of
 from receiver.observe.tasks.reader import SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 PAGE: Final = 50
 COMPARE_S: Final = 3.0
 """A check for lost results that takes longer counts as unanswered."""
+_NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
+"""Celery's log writes a task in this form."""
 
 
 class Documents(NamedTuple):
@@ -127,10 +130,17 @@ async def task(reader: Reader, visit: Visit) -> Content:
     """Show the task with any id or key. With `documents`, also its payload and its value."""
     text = visit.fields.get("id", "")
     text = text if is_ref(text) else parse_search(text)[0]
-    if (found := await find(reader, text)) is None:
+    if in_log := _NAME_AND_ID.fullmatch(text):
+        text = text if await find(reader, text) else in_log[1]
+    own = await find(reader, text)
+    if (found := own or await find_earlier_step(reader, text)) is None:
         return Content("unknown.html", {"text": text}, HTTPStatus.NOT_FOUND)
-    documents = await _documents(reader, found) if "documents" in visit.fields else None
-    return Content("task.html", {"history": await history_for(reader, found), "documents": documents})
+    values = {
+        "history": await history_for(reader, found),
+        "documents": await _documents(reader, found) if "documents" in visit.fields else None,
+        "later_step": "" if own or found.id == text else text,
+    }
+    return Content("task.html", values)
 
 
 async def _documents(reader: Reader, found: Task) -> Documents:

@@ -73,7 +73,7 @@ async def answer(visit: Visit, connect: Connect, within_s: float = ANSWER_S) -> 
         return found
     done = {
         "action": visit.fields.get("done"),
-        **{name: count_in(visit.fields, name) for name in ("changed", "skipped")},
+        **{name: count_in(visit.fields, name) for name in (*decisions.COUNTS, "skipped")},
     }
     return found._replace(values={"visit": visit, "done": done, **found.values})
 

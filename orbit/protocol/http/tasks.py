@@ -253,8 +253,10 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     worker: str | UnsetType = UNSET
 
 
-class CancelTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/tasks/{task_id}/cancel. The body is an empty object, or missing."""
+class CancelTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """POST /v1/tasks/{task_id}/cancel. The body is optional. `only_unstarted` refuses a task that runs or is over."""
+
+    only_unstarted: bool = False
 
 
 class ResolveTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -102,9 +102,11 @@ class TaskCalls:
         task = None if self._one_by_one else await self._reads.call(task_id)
         return await self._get_alone(task_id) if task is None else task
 
-    async def cancel(self, task_id: str) -> Task:
+    async def cancel(self, task_id: str, *, only_unstarted: bool = False) -> Task:
         """Cancel one task. The id must be valid."""
-        return await self._http.call("POST", f"/v1/tasks/{task_id}/cancel", Task, body=CancelTask())
+        return await self._http.call(
+            "POST", f"/v1/tasks/{task_id}/cancel", Task, body=CancelTask(only_unstarted=only_unstarted)
+        )
 
     async def page(self, query: Mapping[str, str]) -> TaskPage:
         """Read one page of a list of tasks."""

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import Secret
 from orbit.runtime.logs import log_info_as_debug
 from orbit.server.platform import Platform
+from orbit.server.records.fence import LOADING
 from orbit.server.records.migrate import UnknownSchema
 from orbit.server.run.app import create_app
 from orbit.server.run.fence import Fence
@@ -28,6 +29,10 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
     from orbit.mysql.dsn import DSN
+
+_LOADING: Final = (
+    "a backup is being loaded into the database, so wait until that is over. If none is, run: receiver status"
+)
 
 
 class Unusable(Exception):
@@ -55,7 +60,8 @@ async def running(dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: s
         try:
             queue_id = await check_embedded(pool)
         except (UnknownSchema, UnfitServer, NotInstalled) as error:
-            raise Unusable(str(error)) from None
+            # The steps for a load that has failed are not for somebody who only has a browser.
+            raise Unusable(_LOADING if str(error) == LOADING else str(error)) from None
         app = create_app(Platform(pool=pool, wake=Wake(), limits=limits, parent_token=token), background=False)
         async with app.router.lifespan_context(app):
             yield Node(app, token, queue_id, pool)

@@ -8,8 +8,10 @@ from typing import Final
 from orbit.runtime.advice import as_typed
 
 _POOL: Final = "start more workers, or restart `receiver work` with another --concurrency"
-_QUEUES: Final = "restart `receiver work` with other --queues, or pause all queues with `orbit queue pause`"
-_EVENTS: Final = "there are no events; use Orbit's page and metrics"
+_QUEUES: Final = (
+    "restart `receiver work` with other --queues, or pause a queue for all workers with `orbit queue pause -Q NAME`"
+)
+_EVENTS: Final = "there are no events; use the dashboard and the metrics"
 _GOSSIP: Final = "workers do not talk to each other"
 # An empty list would tell an application that its task is lost, or was not revoked.
 _SCHEDULED: Final = "tasks with an eta wait in Orbit, not in a worker; use `orbit task list --state waiting`"

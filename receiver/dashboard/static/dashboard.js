@@ -44,7 +44,7 @@
   // What was done is said once, and not again after a reload.
   const address = new URL(location.href);
   if (address.searchParams.has("done")) {
-    ["done", "changed", "skipped"].forEach((name) => address.searchParams.delete(name));
+    ["done", "changed", "stopping", "skipped"].forEach((name) => address.searchParams.delete(name));
     history.replaceState(null, "", address);
     if (main().hasAttribute("data-live")) setTimeout(renew, EVERY_MS / 4);
   }

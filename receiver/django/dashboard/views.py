@@ -34,7 +34,7 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
     """Return the response. This blocks, also under ASGI, where Django gives it a thread."""
     request.current_app = admin_site.name
     if lacking := missing():  # gunicorn runs no system checks
-        return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, title="Tasks", errors=lacking)
+        return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=lacking)
     from receiver.dashboard import site  # it needs the extra
 
     visit = Visit(
@@ -49,11 +49,11 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
     found = _answer(visit)
     _record(request.user, visit.record)
     if isinstance(found, str):
-        return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, title="Tasks", errors=[found])
+        return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=[found])
     if isinstance(found, Page):
         return HttpResponse(found.body, found.content_type, found.status, headers=found.headers)
     files = {"style": site.STYLE, "script": site.SCRIPT}
-    response = _framed(request, admin_site, found.status, title=found.title, html=found.html, **files)
+    response = _framed(request, admin_site, found.status, page_title=found.title, html=found.html, **files)
     if found.status is HTTPStatus.SERVICE_UNAVAILABLE:
         # Django would log an error, and mail it to the ADMINS each time that an open page renews itself.
         log_response("%s: %s", found.title, request.path, response=response, request=request, level="warning")
@@ -91,4 +91,5 @@ def _record(user: Any, changes: list[str]) -> None:
 
 
 def _framed(request: Any, admin_site: Any, status: HTTPStatus, **values: object) -> Any:
-    return render(request, "receiver_dashboard/frame.html", admin_site.each_context(request) | values, status=status)
+    context = {**admin_site.each_context(request), "title": "Tasks", **values}
+    return render(request, "receiver_dashboard/frame.html", context, status=status)

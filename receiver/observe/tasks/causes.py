@@ -20,6 +20,7 @@ _MEANINGS: Final = {
     "UNSTARTED_LEASE_EXPIRED": _NOT_IN_TIME,
     "HANDLER_NOT_CALLED": _NOT_IN_TIME,
     "DEADLINE_EXCEEDED": "Its time has run out while it waited.",
+    "INVALID_PAYLOAD": "Its arguments do not fit its function, so a retry only helps after a deploy.",
     "TASK_NOT_LOADED": "The workers that got it did not have its code.",
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.celery import ID_LABEL, failure_in_result, spellings_of
+from orbit.protocol.celery import HANDED_BACK, ID_LABEL, failure_in_result, has_end, spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryFailure
-from orbit.protocol.json.values import parse_key
+from orbit.protocol.http.tasks import OVER
+from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.flows.results import stored_id
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.observe.find import told_by
 from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
-from receiver.observe.tasks.state import Place, is_replaced
-from receiver.observe.tasks.steps import Step, steps_of
+from receiver.observe.tasks.state import Place, is_replaced, without_outcome
+from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
 from receiver.outbox.outcome import State as Sending
 
 if TYPE_CHECKING:
@@ -40,7 +42,7 @@ WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_
 
 
 class History(NamedTuple):
-    """What has happened to a task. `runs` are those that Orbit has, oldest first.
+    """What has happened to a task.
 
     `call` has the whole arguments. For a task that waits for others, `members` has the first ones that it waits for,
     each with its task if that is found.
@@ -48,7 +50,8 @@ class History(NamedTuple):
 
     task: Task
     call: CeleryCall | None = None
-    runs: Sequence[TaskSummary] = ()
+    sent_at: datetime | None = None
+    worker: str = ""
     has_earlier: bool = False
     steps: Sequence[Step] = ()
     failure: CeleryFailure | None = None
@@ -61,7 +64,7 @@ async def find(reader: Reader, text: str) -> Task | None:
     if is_ref(text) and (named := await reader.by_refs([text])):
         return await _last_run(reader, named[0])
     text = text.removeprefix(RUN) if as_orbit_id(text.removeprefix(RUN)) else text
-    for look in (_by_orbit_id, _by_celery_id, _by_key, _in_flows, _in_outbox, _by_state):
+    for look in (_by_orbit_id, _by_celery_id, _by_key, _in_flows, _in_outbox):
         if (found := await look(reader, text)) is not None:
             return await _last_run(reader, found)
     return None
@@ -127,9 +130,11 @@ async def _in_outbox(reader: Reader, text: str) -> Task | None:
     return None
 
 
-async def _by_state(reader: Reader, text: str) -> Task | None:
+async def find_earlier_step(reader: Reader, text: str) -> Task | None:
+    """For the id of a chain's step that was never sent, return the step that has failed before it."""
     rows = await if_migrated(Rows(reader.lanes, {}, ANSWER_S).fetch(WRITER_OF_STATE, id=stored_id(text)))
-    return await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
+    found = await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
+    return found and await _last_run(reader, found)
 
 
 async def _last_run(reader: Reader, task: Task) -> Task:
@@ -165,25 +170,58 @@ async def history_for(reader: Reader, task: Task) -> History:
     runs, celery = await _runs_of(reader, task)
     run = task.facts.run
     attempts = (await reader.client.list_attempts(run.task.task_id, limit=_ATTEMPTS_MOST)).attempts if run else []
-    is_last = celery is not None and bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
+    # An application can use an id again, so the run need not be the last one that Orbit finds by it.
+    is_last = bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
     failure = celery.failure or None if celery is not None and is_last else _failure_in(attempts)
-    if (refusal := task.facts.refusal) is not None and task.status.cause and not (failure and refusal.has_given_up):
-        exception = task.status.cause.partition(" ")[0]
+    if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
+        exception = without_outcome(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
-    audits = await _audits(reader, runs[-AUDITED:])
+    of_result, is_body = await _steps_of_result(reader, task)
+    # A worker only passes a body on. It runs later, and perhaps elsewhere.
+    by_workers = runs[:-1] if is_body and is_last else runs
+    steps = steps_of(by_workers, attempts if is_last and not is_body else [], await _audits(reader, runs[-AUDITED:]))
+    sent_at = await _sent_at(reader, task, runs)
     flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
     return History(
         task=task,
         call=celery.call if celery is not None and is_last and run is not None else task.call,
-        runs=runs,
+        sent_at=sent_at,
+        worker="" if is_body or run is None else run.task.worker or "",
         has_earlier=celery is not None and celery.has_earlier,
-        steps=steps_of(runs, attempts if run and runs and runs[-1].task_id == run.task.task_id else [], audits),
+        steps=[*([Step(sent_at, "Sent")] if sent_at else []), *sorted([*steps, *of_result], key=lambda one: one.at)],
         failure=failure,
         flow=flow,
-        members=[(one, await find(reader, one.task_id or one.id)) for one in (*flow.held_by, *flow.pending)]
-        if flow
-        else (),
+        members=[(one, await _member(reader, one)) for one in (*flow.held_by, *flow.pending)] if flow else (),
     )
+
+
+async def _member(reader: Reader, member: Member) -> Task | None:
+    return await find(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
+
+
+async def _sent_at(reader: Reader, task: Task, runs: Sequence[TaskSummary]) -> datetime | None:
+    """Orbit only gets a task when a worker runs, so the outbox knows better, as long as it has the row."""
+    if not runs:
+        return task.facts.unsent and task.facts.unsent.entry.created_at.replace(tzinfo=UTC)
+    rows = await reader.outbox.keyed([runs[0].key] if runs[0].key else [])
+    return min(
+        [parse_time(runs[0].created_at, "created_at"), *(one.entry.created_at.replace(tzinfo=UTC) for one in rows)]
+    )
+
+
+async def _steps_of_result(reader: Reader, task: Task) -> tuple[list[Step], bool]:
+    """Also return whether the task has an `exactly_once` body. A result that was stored at once has no step."""
+    run, refusal = task.facts.run, task.facts.refusal
+    view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
+    result = (view and view.result) or ""
+    is_body = run is not None and bool(
+        run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
+    )
+    if refusal is None and run is not None and run.delivery:  # it may have failed before it was stored
+        refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
+    is_stored = view is not None and task.facts.refusal is None and (is_body or refusal is not None)
+    stored_at = view.updated_at if view is not None and is_stored else None
+    return steps_of_result(refusal, without_outcome(refusal.cause) if refusal else "", stored_at), is_body
 
 
 class _DjangoError(msgspec.Struct):

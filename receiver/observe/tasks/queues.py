@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.celery import ANNOUNCEMENTS, PAYLOAD_VERSION
+from orbit.protocol.celery_names import CARRIERS
+from receiver.app.queues import name_in_version, version_of
 from receiver.observe.waiting import UNKNOWN
 
 if TYPE_CHECKING:
@@ -39,10 +41,12 @@ class Queues:
 
     def name_of(self, kind: Kind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
-        return self._names.get(kind, UNKNOWN)
+        return self._names.get(kind) or name_in_version(kind.handler_version) or UNKNOWN
 
     def kinds_in(self, name: str) -> list[Kind]:
         """Return the kinds of the user's tasks in a queue."""
+        if name not in self.names and name not in {"", UNKNOWN}:  # only a sender has named it
+            return [Kind(carrier, version_of(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [kind for kind, own in self._names.items() if own == name and kind.handler not in ANNOUNCEMENTS]
 
     def workers_of(self, name: str) -> list[WorkerRecord]:
@@ -58,5 +62,5 @@ class Queues:
         if self.is_all_paused or name in self.paused:
             return PAUSED
         if not self.is_unserved(name):
-            return None
+            return None if self.workers_of(name) else "Only a worker of an older release may serve its queue."
         return "No worker knows a task with this name." if name == UNKNOWN and self.workers else NO_WORKER

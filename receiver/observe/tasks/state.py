@@ -208,7 +208,7 @@ def _ended(task: TaskSummary) -> Status:
     at = _time(task.updated_at)
     cause, code = task.cause or "", task.error_code or task.cause or ""
     if task.state is TaskState.NEEDS_REVIEW:
-        detail = meaning_of(cause) or "It was interrupted."
+        detail = meaning_of(cause) or "It may have done a part of its work."
         actions = (Action.RETRY, Action.RESOLVE)
         return Status(State.NEEDS_REVIEW, Place.ORBIT, at, detail, cause, actions, Effect.UNKNOWN, is_urgent=True)
     if task.state is TaskState.FAILED:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import status_of
@@ -15,24 +16,23 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.history import AttemptRecord, AuditEntry
     from orbit.protocol.http.tasks import TaskSummary
+    from receiver.quarantine.rows import Entry
 
 _ENDS: Final = {
     "SUCCEEDED": "Succeeded",
     "FAILED": "Failed",
-    "NEEDS_REVIEW": "Interrupted",
+    "NEEDS_REVIEW": "Ended with an unknown effect",
     "CANCELLED": "Cancelled",
     "REVOKED": "Revoked",
     "IGNORED": "Ignored or replaced",
     "RETRIED": "Asked for a retry",
     "REQUEUED": "Asked to be requeued",
-    "NOT_COMMITTED": "Handed to a transaction",
-    "BODY_FAILED": "Handed to a transaction",
 }
 _EARLY_ENDS: Final = {
     "CELERY_RATE_LIMITED": "Put off by its rate limit",
     "LEASE_EXPIRED": "Lost with its worker",
     "UNSTARTED": "Given to a worker that did not start it",
-    "UNKNOWN": "Interrupted",
+    "UNKNOWN": "Ended with an unknown effect",
 }
 _DECISIONS: Final = {"task.retry": "Retried", "task.cancel": "Told to stop", "task.resolve": "Resolved"}
 
@@ -49,18 +49,26 @@ class Step(NamedTuple):
 def steps_of(
     runs: Sequence[TaskSummary], attempts: Sequence[AttemptRecord], audits: Mapping[str, Sequence[AuditEntry]]
 ) -> list[Step]:
-    """Return the steps in the order of time. `attempts` are those of the last run, and `audits` are by run."""
-    if not runs:
-        return []
+    """Return what Orbit knows. `attempts` are those of the last run, and `audits` are by run."""
     # Where a person has ended a run, that decision stands for its end.
     ended = [one for one in runs if one.state in OVER and not any(map(_is_end, audits.get(one.task_id, ())))]
-    steps = [
-        Step(_time(runs[0].created_at), "Sent"),
-        *_of_attempts(attempts, ends_run=runs[-1] in ended),
-        *map(_end, ended),
+    return [
+        *_of_attempts(attempts, ends_run=bool(runs) and runs[-1] in ended),
+        *(_end(one) for one in ended if not one.uncommitted),
         *(_decision(one) for entries in audits.values() for one in entries if _is_decision(one)),
     ]
-    return sorted(steps, key=lambda one: one.at)
+
+
+def steps_of_result(refusal: Entry | None, cause: str, stored_at: datetime | None) -> list[Step]:
+    """Return the tries to commit a result or an `exactly_once` body. Only the first and the last failure are kept."""
+    steps = []
+    if refusal is not None:
+        steps.append(Step(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
+        if refusal.times_seen > 1:
+            steps.append(Step(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause))
+    if stored_at is not None:
+        steps.append(Step(stored_at, "Committed"))
+    return [one._replace(at=one.at.replace(tzinfo=UTC)) for one in steps]
 
 
 def _is_decision(entry: AuditEntry) -> bool:
@@ -83,7 +91,7 @@ def _end(run: TaskSummary) -> Step:
 def _of_attempts(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[Step]:
     for one in attempts:
         if one.started_at:
-            yield Step(_time(one.started_at), "Started", "", one.worker or "")
+            yield Step(_time(one.started_at), "Taken by a worker", "", one.worker or "")
         if one.ended_at and not (ends_run and one is attempts[-1]):
             what = _EARLY_ENDS.get(one.error_code or "") or _EARLY_ENDS.get(one.outcome or "")
             yield Step(_time(one.ended_at), what or "Failed", "" if what else one.error_code or "", one.worker or "")

@@ -17,6 +17,7 @@ from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished
 from receiver.observe.tasks.queues import Kind
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import Action, Place, State
+from receiver.observe.waiting import UNKNOWN
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -191,7 +192,9 @@ def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -
             capped |= {(name, state)} if count >= COUNTED else set()
         if one.due_since:
             since.setdefault(name, []).append(parse_time(one.due_since, "due_since"))
+    has_more = False
     for page in pages:
+        has_more |= bool(page.next)
         for task in page.tasks:
             counts[task.queue, task.status.state] += 1
             capped |= {(task.queue, task.status.state)} if page.next else set()
@@ -204,7 +207,8 @@ def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -
             scheduled=counts[name, State.SCHEDULED],
             running=counts[name, State.RUNNING],
             waiting_since=min(since.get(name, ()), default=None),
-            capped=frozenset(state for own, state in capped if own == name),
+            # What was not read can be in any queue.
+            capped=frozenset(state for own, state in capped if own == name) | ({State.WAITING} if has_more else set()),
         )
         for name in sorted({*queues.names, *(name for name, _ in +counts)})
     ]
@@ -222,7 +226,8 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
     if urgent:
         parts.append(f"{_tasks(urgent, 'needs', 'need')} a person")
     if summary and summary.unserved:
-        parts.append(f"no worker serves {', '.join(summary.unserved)}")
+        names = ["some waiting tasks" if name == UNKNOWN else name for name in summary.unserved]
+        parts.append(f"no worker serves {' or '.join(names)}")
     if summary and (count := len(summary.failing_schedules)):
         parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
     if not parts and (failed := [one for one in groups if one.state is State.FAILED]):

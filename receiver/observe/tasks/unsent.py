@@ -49,7 +49,8 @@ PAGE: Final = sql(
     " ORDER BY due_at DESC, operation_key DESC"
 )
 NEXT: Final = sql(
-    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT $most) AS oldest {_WITH_ROWS}"
+    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT {SEARCHED}) AS oldest {_WITH_ROWS}"
+    f" WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} LIMIT $most"
 )
 KEYED: Final = sql(
     f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"

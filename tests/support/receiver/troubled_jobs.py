@@ -1,6 +1,7 @@
 """A Celery app with a task for each way to need a person. They misbehave while the file `BROKEN` exists."""
 
 import os
+import time
 from pathlib import Path
 
 from celery import Celery
@@ -48,6 +49,12 @@ def ship(order):
     if _is_broken():
         os._exit(1)
     return order
+
+
+@task
+def linger():
+    while _is_broken():
+        time.sleep(0.05)
 
 
 def _book(word, tx):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import Task, TaskState
 from orbit.server.decide import cancel as decide
 from orbit.server.decide.cancel import Wish
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.endings import Row
 
 
-async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
+async def cancel(platform: Platform, caller: Caller, task_id: str, *, only_unstarted: bool = False) -> Task:
     """Cancel a task, by the rules in `decide.cancel`. Repeating this only returns the task, so no operation key is
     needed.
 
@@ -36,6 +37,8 @@ async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
     async def work(tx: Transaction) -> TaskRow:
         ledger, (locked,) = await open_ledger(platform, tx, caller.queue_id, [lock_task(task_id)])
         task = read.owned(caller, locked_task(locked))
+        if only_unstarted and task["state"] not in {TaskState.WAITING, TaskState.LEASED}:
+            raise ApiError(ErrorCode.STATE_CONFLICT, f"the task is {task['state']}, and only_unstarted is set")
         attempt = await _attempt(tx, task)
         found = decide.cancel(
             TaskState(task["state"]),

@@ -219,8 +219,11 @@ TASKS: Final = (
         name="cancelTask",
         summary="Cancel a task. If it is running, its worker is asked to stop. Safe to repeat.",
         permission=Permission.TASKS_CANCEL,
-        handler=lambda call: cancel.cancel(call.platform, call.caller, call.id),
+        handler=lambda call: cancel.cancel(
+            call.platform, call.caller, call.id, only_unstarted=call.request.only_unstarted
+        ),
         request=CancelTask,
+        may_lack_body=True,
         response=Task,
         errors=_REFUSED,
     ),

@@ -12,7 +12,6 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import receiver_variables
 from tests.support.receiver.troubled_jobs import charge, echo
 
-pytestmark = pytest.mark.long
 
 PAGES = ("./", "list", "workers", "schedules", "machinery")
 
@@ -59,6 +58,7 @@ async def test_nobody_sees_or_changes_more_than_the_permission_allows(site, serv
         assert (headers["X-Frame-Options"], "no-store" in headers["Cache-Control"]) == ("DENY", True)
 
 
+@pytest.mark.long
 async def test_a_projects_own_admin_site_has_it_too(server):
     folder = TASKS.replace("/admin/", "/own/")
     async with server.visitor("viewer") as viewer:
@@ -68,6 +68,7 @@ async def test_a_projects_own_admin_site_has_it_too(server):
 
 
 @pytest.mark.parametrize("kind", SERVERS)
+@pytest.mark.long
 async def test_it_works_in_each_server_without_a_worker_and_leaves_nothing_behind(site, kind):
     await site.send(**{kind: echo.s(kind)})
     async with site.served(kind, prefix="/shop") as server, server.visitor("alice") as alice:
@@ -92,6 +93,7 @@ async def connections_of_pages(site):
     return row["n"]
 
 
+@pytest.mark.long
 async def test_a_running_worker_follows_the_buttons(site, server):
     site.broken.touch()
     async with server.visitor("alice") as alice, site.working():
@@ -109,6 +111,7 @@ async def test_a_running_worker_follows_the_buttons(site, server):
 @pytest.mark.parametrize(
     ("table", "said"), [(LAST, "backup is being loaded"), ("orbit_alembic_version", "manage.py migrate")]
 )
+@pytest.mark.long
 async def test_a_half_loaded_dump_and_a_missing_migration_are_messages(site, server, table, said):
     await site.send(**{table: echo.s()})
     before = await site.recorded(), await site.sql("SELECT * FROM receiver_revocations")
@@ -145,10 +148,12 @@ asyncio.run(request())
 """
 
 
+@pytest.mark.long
 async def test_a_load_that_begins_during_a_request_stops_its_changes(site):
     assert (await site.manage("shell", "-c", LOAD_BEGINS)).split()[-2:] == ["HTTPError", "NotCommitted"]
 
 
+@pytest.mark.long
 async def test_a_bug_shows_no_secret_although_the_site_has_debug(site):
     async with site.served("sync") as server, server.visitor("viewer") as viewer:
         await viewer.http.get("/break")
@@ -157,6 +162,7 @@ async def test_a_bug_shows_no_secret_although_the_site_has_debug(site):
         assert site.dsn.password not in answer.text + server.log.read_text()
 
 
+@pytest.mark.long
 async def test_with_a_separate_orbit_an_outage_is_a_message(mysql, tmp_path, node, credentials):
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=mysql.admin)
     del variables["ORBIT_RECEIVER_DSN"]
@@ -189,6 +195,7 @@ for database in ("default", "second"):
 """
 
 
+@pytest.mark.long
 async def test_its_model_has_two_permissions_and_troubles_no_command(site, tmp_path):
     out = await site.manage("shell", "-c", COMMANDS, SITE_SECOND=str(tmp_path / "second.sqlite3"))
     for dump in out.splitlines()[-2:]:

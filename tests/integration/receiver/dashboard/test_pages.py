@@ -1,10 +1,12 @@
 """What the dashboard shows of real tasks, and what its buttons do."""
 
 import asyncio
+import re
 
 import pytest
 from celery import chord
 
+from orbit.sdk import HTTPError
 from orbit.server.records.tables import schedules
 from receiver.commands.status import collect
 from receiver.dashboard import decisions
@@ -12,7 +14,7 @@ from receiver.observe.tasks.state import Place, State
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.troubled_jobs import charge, credit, debit, echo, hand_over, mail, ship, step
+from tests.support.receiver.troubled_jobs import charge, credit, debit, echo, hand_over, linger, mail, ship, step
 
 # ruff: noqa: F811 - the fixture
 
@@ -76,6 +78,8 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         desk.broken.unlink()
         question = await desk.open(first.link("Retry shop.ship"))
         assert "1 task may already have had an effect" in question.text
+        wrong = await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", value="order 7")
+        assert (wrong.status, "confirmed" in wrong.form) == (400, True)
         await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", note="it has left the house")
         for name in ("credit", "debit"):
             assert "1 task was retried" in (await desk.press(first.link(f"Retry shop.{name}"))).text
@@ -83,6 +87,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
             await desk.press((await desk.open(f"task?id={flow}")).link("Retry"))
         await desk.until(**dict.fromkeys(("review", "body", "final", "member", "callback", "a", "b"), "succeeded"))
         assert "Resolved as succeeded it has left the house alice" in (await desk.open("task?id=review")).text
+        assert re.search("Sent .* Rolled back.* Committed", (await desk.open("task?id=shop.credit[body]")).text)
         assert "Retried alice" in (await desk.open("task?id=member")).text
         assert (await desk.notes(), sorted(await desk.listed())) == (["body", "final"], before)
         assert (await desk.open("./")).title == "No worker serves mail"
@@ -141,6 +146,25 @@ async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_fail
         await desk.until(body="cancelled")
         await eventually(lambda: desk.open("./"), lambda page: page.title == "Everything works")
     assert (await desk.notes(), sorted(await desk.listed(state=State.CANCELLED))) == ([], ["b", "body", "unsent"])
+
+
+@pytest.mark.long
+async def test_a_question_about_a_waiting_task_does_not_interrupt_it_once_it_runs(desk):
+    await desk.send(slow=linger.s(), elsewhere=echo.s().set(queue="pdf"))
+    old = await desk.open((await desk.open("task?id=slow")).link("Cancel"))
+    async with desk.working():
+        await desk.until(slow="running")
+        assert "left alone" in (await desk.open(old.action, old.form)).text
+        async with desk.reading() as reader:
+            task_id = (await desk.task("slow")).facts.run.task.task_id
+            with pytest.raises(HTTPError, match="STATE_CONFLICT"):
+                await reader.client.cancel_task(task_id, only_unstarted=True)
+        desk.broken.unlink()
+        await desk.until(slow="succeeded")
+        assert ((await desk.open("./")).title, await desk.listed(queue="pdf")) == (
+            "No worker serves pdf",
+            ["elsewhere"],
+        )
 
 
 async def test_a_schedule_that_fails_is_in_the_verdict(desk, platform_dsn):
