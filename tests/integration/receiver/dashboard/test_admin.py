@@ -12,7 +12,6 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import receiver_variables
 from tests.support.receiver.troubled_jobs import charge, echo
 
-
 PAGES = ("./", "list", "workers", "schedules", "machinery")
 
 
