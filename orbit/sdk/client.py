@@ -22,7 +22,6 @@ from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permissions
 from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
-from orbit.protocol.http.search import FoundTasks, SearchTasks, TaskFigures
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -272,14 +271,6 @@ class OrbitClient(ScheduleMethods):
     async def count_due_tasks(self) -> DueTasks:
         """Count the tasks that a worker could take now, by handler and versions. Safe to repeat."""
         return await self._http.call("GET", "/v1/due-tasks", DueTasks)
-
-    async def search_tasks(self, request: SearchTasks) -> FoundTasks:
-        """Return one page of the dashboard's lists. Safe to repeat."""
-        return await self._http.call("POST", "/v1/task-search", FoundTasks, body=request)
-
-    async def get_task_figures(self) -> TaskFigures:
-        """Return the numbers of the dashboard's queues and charts. Safe to repeat."""
-        return await self._http.call("GET", "/v1/task-figures", TaskFigures)
 
     async def get_task(self, task_id: str) -> Task:
         """Return the current state of a task. Safe to repeat."""

@@ -204,8 +204,6 @@ class OrbitClient:
     get_permissions = _blocking(_Client.get_permissions)
     get_celery_history = _blocking(_Client.get_celery_history)
     count_due_tasks = _blocking(_Client.count_due_tasks)
-    search_tasks = _blocking(_Client.search_tasks)
-    get_task_figures = _blocking(_Client.get_task_figures)
     list_task_causes = _blocking(_Client.list_task_causes)
     list_queues = _blocking(_Client.list_queues)
     list_workers = _blocking(_Client.list_workers)

@@ -72,6 +72,9 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
             say(f"problem: {printable(problem)}")
         for note in notes:
             say(printable(note))
+        if number := found.get("tasks_failed"):
+            least = "at least " if found.get("tasks_failed_capped") else ""
+            say(f"tasks that have failed: {least}{number}; see: receiver tasks")
         if number := found.get("tasks_needing_review"):
             least = "at least " if found.get("tasks_needing_review_capped") else ""
             command = "receiver tasks" if "verdict" in found else "orbit task list"  # an older node only has the second
@@ -80,9 +83,6 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
             least = "at least " if found.get("tasks_not_started_capped") else ""
             number = found["tasks_not_started"]
             say(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
-        if number := found.get("tasks_failed"):
-            least = "at least " if found.get("tasks_failed_capped") else ""
-            say(f"tasks that have failed: {least}{number}; see: receiver tasks")
         if found.get("queue_paused"):
             say("the queue is paused, so no task starts; to go on, run: orbit queue resume")
     if wrong:

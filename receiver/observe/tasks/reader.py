@@ -14,6 +14,7 @@ from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
+from orbit.sdk.dashboard import search_tasks
 from receiver.django.task_results import HANDLER as DJANGO_HANDLER
 from receiver.flows.reading import Flows
 from receiver.inbox import view_sql
@@ -131,7 +132,7 @@ class Reader:
 
     async def search(self, **conditions: Any) -> FoundTasks:
         """Ask Orbit with the members of `SearchTasks`."""
-        return await self.client.search_tasks(SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
+        return await search_tasks(self.client, SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
 
     async def runs(self, task_ids: Sequence[str]) -> list[FoundTask]:
         """Return the runs with these ids that Orbit has."""

@@ -12,6 +12,7 @@ from orbit.protocol.http.search import COUNTED, FOUND_MAX
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError
+from orbit.sdk.dashboard import get_task_figures
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished_outside
 from receiver.observe.tasks.queues import Kind
@@ -98,7 +99,7 @@ class Verdict(NamedTuple):
 
 async def summary_of(reader: Reader) -> Summary:
     """Read the summary. Raises what `Reader` raises."""
-    figures = await reader.client.get_task_figures()
+    figures = await get_task_figures(reader.client)
     needy = [await page_of(reader, wanted, NEEDY_MOST) for wanted in _NEEDY]
     unfinished = await unfinished_outside(reader, READ_MOST)
     groups = [await _with_real_name(reader, one) for one in groups_in(figures.causes)]

@@ -13,7 +13,6 @@ from msgspec import Raw
 
 from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.removal import RemoveTasks
-from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     EventType,
@@ -224,22 +223,6 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         {"celery_id": "order-17", "tasks": [SUMMARY], "call": {"name": "shop.charge"}},
     ),
     "count_due_tasks": (lambda client: client.count_due_tasks(), "GET", "/v1/due-tasks", None, None, {"kinds": []}),
-    "search_tasks": (
-        lambda client: client.search_tasks(SearchTasks(subscription_id="5" * 32, limit=7)),
-        "POST",
-        "/v1/task-search",
-        {"subscription_id": "5" * 32, "limit": 7},
-        None,
-        {"tasks": []},
-    ),
-    "get_task_figures": (
-        lambda client: client.get_task_figures(),
-        "GET",
-        "/v1/task-figures",
-        None,
-        None,
-        {"kinds": [], "hour": [], "day": [], "causes": {"causes": [], "incomplete": []}},
-    ),
     "list_workers": (
         lambda client: client.list_workers(),
         "GET",

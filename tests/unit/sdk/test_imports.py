@@ -16,6 +16,7 @@ import pytest
 
 import orbit.sdk
 import orbit.sdk.testing
+from orbit.protocol.worker.frames import Description
 from orbit.sdk import OrbitError, errors
 from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.runner.call import Call
@@ -158,8 +159,9 @@ def test_whatever_a_public_name_takes_or_gives_is_public_too() -> None:
     testing = {getattr(orbit.sdk.testing, name) for name in orbit.sdk.testing.__all__}
     met = {one for thing in public | testing for one in said(thing)}
     assert len(met) > 40
-    # The SDK alone opens channels, and makes the context that a handler is given. Only the receiver takes sets.
-    assert met - public - testing == {Channel, Call, Changes, SetHandler}
+    # The SDK alone opens channels, and makes the context that a handler is given. Only the receiver takes sets, and
+    # only the runner describes its worker.
+    assert met - public - testing == {Channel, Call, Changes, SetHandler, Description}
 
 
 def test_every_error_of_the_sdk_is_public() -> None:

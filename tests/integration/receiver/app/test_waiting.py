@@ -91,7 +91,7 @@ async def test_status_counts_the_tasks_without_a_start_until_its_command_has_rep
         await pass_a_night(node, api)
         await eventually(lambda: client.list_tasks("WAITING"), lambda page: not page.tasks)
         answer = await ran.one("status", variables=variables)
-        assert (answer.code, answer.out.split()[-1]) == (0, "tasks_not_started=2")
+        assert (answer.code, "tasks_not_started=2" in answer.out.split()) == (0, True)
         program, *command = shlex.split(answer.said[-1].partition("run: ")[2])
         assert (program, (await orbit(*command)).code) == ("orbit", 0)
         assert len((await client.list_tasks("WAITING")).tasks) == 2

@@ -74,7 +74,8 @@ def test_an_entry_of_the_table_is_consistent(endpoint: Endpoint) -> None:
     assert endpoint.path.startswith("/v1/")
     assert endpoint.creates <= (endpoint.keyed or endpoint.method == "PUT")
     assert (endpoint.request is None) is (endpoint.method in {"GET", "DELETE"})
-    assert (ErrorCode.NOT_FOUND in endpoint.refusals) is ("{" in endpoint.path or endpoint.creates)
+    names_something = "{" in endpoint.path or endpoint.creates or endpoint.name == "searchTasks"  # its subscription
+    assert (ErrorCode.NOT_FOUND in endpoint.refusals) is names_something
     assert (ErrorCode.IDEMPOTENCY_CONFLICT in endpoint.refusals) is endpoint.keyed
     assert len({one.name for one in ENDPOINTS}) == len({(one.method, one.path) for one in ENDPOINTS}) == len(ENDPOINTS)
 

@@ -8,6 +8,7 @@ from msgspec import UNSET
 from orbit.mysql.pool import LanePool
 from orbit.protocol.http.search import SearchTasks
 from orbit.sdk import HTTPError, OrbitClient, TaskState
+from orbit.sdk.dashboard import get_task_figures, search_tasks
 from orbit.server.records.search import LOOKED_AT
 from orbit.server.records.tables import tasks
 from orbit.server.services.sums import add_up
@@ -49,7 +50,7 @@ class Shop:
         found, after = [], UNSET
         while after is not UNSET or not found:
             request = SearchTasks(subscription_id=self.subscription_id, after=after, limit=200, **conditions)
-            page = await self.client.search_tasks(request)
+            page = await search_tasks(self.client, request)
             found.append([one.task.task_id for one in page.tasks])
             after = page.next
         return found
@@ -86,7 +87,7 @@ async def test_each_way_finds_all_wanted_tasks_once_and_in_order(shop):
         found = await shop.found(states=[TaskState.WAITING], delayed=is_delayed)
         assert found == ids(lambda *row, is_delayed=is_delayed: row[1:] == ("WAITING", is_delayed))
 
-    counts = {one.handler: (one.due, one.delayed) for one in (await shop.client.get_task_figures()).kinds}
+    counts = {one.handler: (one.due, one.delayed) for one in (await get_task_figures(shop.client)).kinds}
     assert counts == {"rare": (0, 1), "one": (3, 0)}
 
 
@@ -94,7 +95,7 @@ async def test_the_charts_count_each_task_once_before_and_after_it_is_in_the_sum
     await shop.add([("one", "SUCCEEDED", False)] * 5 + [("one", "FAILED", False), ("celery.announce", "FAILED", False)])
 
     async def counted():
-        day = (await shop.client.get_task_figures()).day
+        day = (await get_task_figures(shop.client)).day
         return sum(one.succeeded for one in day), sum(one.failed for one in day)
 
     before = await counted()
@@ -113,5 +114,5 @@ async def test_a_retry_takes_the_place_of_its_task(shop):
 
 async def test_the_subscription_must_be_the_callers(shop):
     with pytest.raises(HTTPError) as refused:
-        await shop.client.search_tasks(SearchTasks(subscription_id="0" * 32))
+        await search_tasks(shop.client, SearchTasks(subscription_id="0" * 32))
     assert refused.value.status == 404
