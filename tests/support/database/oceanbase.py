@@ -45,6 +45,7 @@ CHOSEN = {
     f"{_SERVER}/services/tasks/test_causes.py": "test",
     f"{_SERVER}/services/tasks/test_celery.py": "not their_indexes",
     f"{_SERVER}/services/tasks/test_recovery.py": "not sorts_nothing",
+    f"{_SERVER}/services/tasks/test_search.py": "test",
     # There, schedules wait for a locked queue.
     f"{_SERVER}/services/test_schedule_service.py": "not locked_queue",
     f"{_SERVER}/services/test_retention.py": "test",
@@ -65,6 +66,7 @@ CHOSEN = {
     f"{_RECEIVER}/outbox/test_relay.py": "share_a_backlog or open_transactions",
     f"{_RECEIVER}/app/test_keys.py": "whatever_the_options or order_of_members or payload_is_refused",
     f"{_RECEIVER}/celery/test_backend.py": "chord",
+    f"{_RECEIVER}/dashboard/test_pages.py": "can_be_repaired or wrong_input",
     f"{_RECEIVER}/flows/test_checks.py": "not edited_row",
     # The others ask MySQL's performance_schema who waits for a lock, or update a changed row in REPEATABLE READ.
     f"{_RECEIVER}/flows/test_races.py": "does_not_wait and COMMITTED or cancellation or replay or lost_commit",

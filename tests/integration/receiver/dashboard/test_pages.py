@@ -25,7 +25,6 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
     members = [echo.s(1).set(task_id="good"), charge.s(MARKUP).set(task_id="member")]
     await desk.send(
         chord(members, echo.s().set(task_id="callback")),
-        replaced=hand_over.s("word"),
         review=ship.s(7),
         body=credit.s("body"),
         final=debit.s("final"),
@@ -33,19 +32,19 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         letter=mail.s("ann"),
     )
     await desk.commit(step.statement("broken", key="a"), step.statement("held", key="b", after=["a"]))
-    before = ["a", "b", "body", "callback", "final", "good", "later", "letter", "member", "replaced", "review"]
+    before = ["a", "b", "body", "callback", "final", "good", "later", "letter", "member", "review"]
     assert sorted(await desk.listed()) == before, "all are in the outbox"
 
     async with desk.working("-Q", "celery,default"):
         await desk.until(member="failed", review="needs_review", body="failed", final="failed", a="needs_review")
         await eventually(lambda: desk.listed(cause="held"), lambda ids: sorted(ids) == ["b", "callback"])
-        await eventually(lambda: desk.listed(state=State.SUCCEEDED), lambda ids: sorted(ids) == ["good", "replaced"])
+        await eventually(lambda: desk.listed(state=State.SUCCEEDED), lambda ids: sorted(ids) == ["good"])
         await eventually(lambda: desk.task("final"), lambda one: not one.status.is_urgent)
         assert {state.value: sorted(await desk.listed(state=state, limit=2)) for state in State} == {
             "scheduled": ["later"],
             "waiting": ["b", "callback", "letter"],
             "running": [],
-            "succeeded": ["good", "replaced"],
+            "succeeded": ["good"],
             "failed": ["body", "final", "member"],
             "needs_review": ["a", "review"],
             "cancelled": [],
@@ -93,10 +92,11 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert (await desk.open("./")).title == "No worker serves mail"
 
 
-async def test_a_double_click_acts_once(desk, api):
-    await desk.send(failing=charge.s(1))
+async def test_a_replacement_is_no_second_row_and_a_double_click_acts_once(desk, api):
+    await desk.send(failing=charge.s(1), replaced=hand_over.s("word"))
     async with desk.working():
-        await desk.until(failing="failed")
+        await desk.until(failing="failed", replaced="succeeded")
+        assert sorted(await desk.listed()) == ["failing", "replaced"]
         desk.broken.unlink()
         for href in ((await desk.open("task?id=failing")).link("Retry"), "run?name=shop.tidy"):
             question = await desk.open(href)
