@@ -16,6 +16,11 @@ APP: Final = "receiver.django"
 EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
+HANDLER: Final = "django.task"
+"""The handler name that all Django tasks share in Orbit.
+
+A worker must name its handlers when it connects, and Django has no list of its tasks.
+"""
 
 
 def alias() -> str:

@@ -11,6 +11,7 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from receiver.django.installed import HANDLER as HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
 from receiver.outbox import progress
@@ -21,11 +22,6 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
 
-HANDLER: Final = "django.task"
-"""The handler name that all Django tasks share in Orbit.
-
-A worker must name its handlers when it connects, and Django has no list of its tasks.
-"""
 UNKNOWN_WORKER: Final = "unknown"
 """The placeholder in `worker_ids`. Django counts attempts by that list, but a result does not name its workers."""
 

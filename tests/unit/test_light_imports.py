@@ -75,3 +75,11 @@ def test_a_lazy_name_is_what_type_checkers_are_told(name):
 def test_the_outbox_has_the_defaults_of_the_client():
     ours, theirs = task_of.__kwdefaults__, OrbitClient.submit.__kwdefaults__
     assert ours.items() ^ theirs.items() == {("limits", ours["limits"]), ("key", None), ("patience_s", 30)}
+
+
+def test_the_lists_of_tasks_need_neither_django_nor_celery():
+    code = (
+        "import sys; sys.modules.update(django=None, celery=None, kombu=None, starlette=None)\n"
+        "import receiver.commands.show, receiver.commands.status, receiver.commands.tasks, receiver.dashboard.worker"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)

@@ -15,7 +15,7 @@ from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
-from receiver.django.task_results import HANDLER as DJANGO_HANDLER
+from receiver.django.installed import HANDLER as DJANGO_HANDLER
 from receiver.flows.reading import Flows
 from receiver.inbox import view_sql
 from receiver.inbox.access import Rows

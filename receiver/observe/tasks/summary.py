@@ -36,9 +36,9 @@ NEEDY_MOST: Final = 25
 """Tasks that Orbit cannot count are read one by one: so many of each sort that has not ended, or that has a cause.
 The latter cost more, and the older ones move up as they are repaired."""
 
+_FAILED_FOR_GOOD: Final = Filter(state=State.FAILED, place=Place.RESULT, is_urgent=False)
 _NEEDY: Final = (
     Filter(state=State.FAILED, place=Place.RESULT, is_urgent=True),
-    Filter(state=State.FAILED, place=Place.RESULT, is_urgent=False),
     Filter(state=State.FAILED, place=Place.OUTBOX),
     Filter(cause=HELD),
 )
@@ -79,6 +79,7 @@ class Summary(NamedTuple):
     unserved: list[str]
     figures: TaskFigures
     failing_schedules: list[str]
+    paused: list[str]
 
 
 class Level(StrEnum):
@@ -101,6 +102,8 @@ async def summary_of(reader: Reader) -> Summary:
     """Read the summary. Raises what `Reader` raises."""
     figures = await get_task_figures(reader.client)
     needy = [await page_of(reader, wanted, NEEDY_MOST) for wanted in _NEEDY]
+    # These lie among any number of results that people have given up, so only the last ones are looked at.
+    needy.append(await page_of(reader, _FAILED_FOR_GOOD, NEEDY_MOST, within_s=0))
     unfinished = await unfinished_outside(reader, READ_MOST)
     groups = [await _with_real_name(reader, one) for one in groups_in(figures.causes)]
     groups += [one for page in needy for one in groups_of(page)]
@@ -112,7 +115,8 @@ async def summary_of(reader: Reader) -> Summary:
         for one in queues
         if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
     ]
-    return Summary(groups, queues, unserved, figures, await _failing_schedules(reader))
+    paused = ["every queue"] if is_stopped else sorted(reader.queues.paused)
+    return Summary(groups, queues, unserved, figures, await _failing_schedules(reader), paused)
 
 
 async def _failing_schedules(reader: Reader) -> list[str]:
@@ -229,6 +233,8 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
     if summary and summary.unserved:
         names = ["some waiting tasks" if name == UNKNOWN else name for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")
+    if summary and summary.paused:  # somebody may have forgotten to resume
+        parts.append(f"a person has paused {' and '.join(summary.paused)}")
     if summary and (count := len(summary.failing_schedules)):
         parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
     if not parts and (failed := [one for one in groups if one.state is State.FAILED]):

@@ -49,7 +49,8 @@ async def test_the_commands_work_before_and_without_a_worker(own_database):
     await orbit("queue", "pause", "--json", variables=variables)
     demo, paused = await ran("demo", "status", variables=variables)
     assert demo.code == 2
-    assert ("queue_paused" in answers[4].out, paused.code, paused.out.split()[-1]) == (False, 0, "queue_paused=true")
+    assert ("queue_paused" in answers[4].out, paused.code, paused.out.count("queue_paused=true")) == (False, 0, 1)
+    assert paused.out.strip().endswith('verdict="A person has paused every queue"')
 
 
 @pytest.mark.long
