@@ -175,7 +175,8 @@ test-mysql-8.4: $(installed) ## Test the inbox, the relay, joins, claims and an 
 	  tests/integration/receiver/outbox/test_commits.py tests/integration/receiver/embedded/test_node.py \
 	  tests/integration/receiver/flows tests/integration/receiver/celery/test_backend.py \
 	  tests/integration/server/records/test_baseline.py tests/integration/server/services/workers/test_claim.py \
-	  tests/integration/server/services/workers/test_search.py
+	  tests/integration/server/services/workers/test_search.py tests/integration/server/services/tasks/test_search.py \
+	  tests/integration/receiver/dashboard/test_pages.py
 
 .PHONY: test-oceanbase
 test-oceanbase: $(installed) ## Test the platform and the receiver on seekdb, OceanBase's single-node build (Linux)

@@ -31,7 +31,7 @@ def test_the_first_page_asks_for_an_upgrade_and_the_machinery_works(tree_of, mys
 
             wait_until(is_connected, "the page")
             first = client.get("/")
-            assert (first.status_code, "Upgrade" in first.text, 'href="machinery"' in first.text) == (200, True, True)
+            assert (first.status_code, "upgrade" in first.text, 'href="machinery"' in first.text) == (200, True, True)
             assert 'href="results"' in client.get("/machinery").text
             worker.terminate()
             worker.communicate(timeout=60)

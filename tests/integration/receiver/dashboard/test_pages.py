@@ -74,14 +74,16 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert ("Told to stop" in page.text, (await desk.task("callback")).queue) == (False, "celery")
         assert "LookupError: no wallet body" in (await desk.open("task?id=body")).text
 
+        # Asked before the repair, because this body is also tried again by itself.
+        question = await desk.open(first.link("Retry shop.credit"))
         desk.broken.unlink()
+        assert (await desk.open(question.action, question.form)).status == 200
         question = await desk.open(first.link("Retry shop.ship"))
         assert "1 task may already have had an effect" in question.text
         wrong = await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", value="order 7")
         assert (wrong.status, "confirmed" in wrong.form) == (400, True)
         await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", note="it has left the house")
-        for name in ("credit", "debit"):
-            assert "1 task was retried" in (await desk.press(first.link(f"Retry shop.{name}"))).text
+        assert "1 task was retried" in (await desk.press(first.link("Retry shop.debit"))).text
         for flow in ("callback", "b"):
             await desk.press((await desk.open(f"task?id={flow}")).link("Retry"))
         await desk.until(**dict.fromkeys(("review", "body", "final", "member", "callback", "a", "b"), "succeeded"))
