@@ -70,7 +70,10 @@ def against(name: str, commit: str, *, rounds: int, scale: float, cases: Collect
             if not (copy := root / file.relative_to(ROOT)).exists():
                 copy.parent.mkdir(exist_ok=True)
                 shutil.copy(file, copy)
-        with Agent("bench.subject", name, str(scale), environ=os.environ, folder=run_folder.path, root=root) as code:
+        # An embedded node does not import from its working folder, and would otherwise run the installed code.
+        paths = filter(None, (str(root), os.environ.get("PYTHONPATH")))
+        environ = os.environ | {"PYTHONPATH": os.pathsep.join(paths)}
+        with Agent("bench.subject", name, str(scale), environ=environ, folder=run_folder.path, root=root) as code:
             yield Against(name, code, commit, rounds=rounds, scale=scale, cases=cases)
     finally:
         run_folder.remove()
