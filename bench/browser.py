@@ -15,6 +15,7 @@ from urllib.error import HTTPError
 from urllib.parse import urlencode, urljoin
 
 from bench.harness.agent import ROOT, START_S, AgentFailed
+from bench.harness.project import manage
 from orbit.sandbox.processes.child import end, spawn
 
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ class Browser:
 def browsing(system: Embedded) -> Iterator[tuple[Browser, str]]:
     """Serve the project with one process. Yield a browser, and the database account that only this server uses."""
     system.environ["DJANGO_SUPERUSER_PASSWORD"] = PASSWORD
-    system.manage("createsuperuser", "--noinput", f"--username={USER}", "--email=bench@example.com")
+    manage(system, "createsuperuser", "--noinput", f"--username={USER}", "--email=bench@example.com")
     dsn = system.another_account()
     environ = system.environ | {"ORBIT_RECEIVER_DSN": dsn.render()}
     with socket.create_server(("127.0.0.1", 0)) as listener, (system.folder / "gunicorn.log").open("wb") as log:

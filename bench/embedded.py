@@ -57,13 +57,6 @@ class Embedded(System):
         finally:
             end(process)
 
-    def manage(self, *arguments: str) -> None:
-        """Run a command of the Django project that DJANGO_SETTINGS_MODULE names."""
-        command = [sys.executable, "-m", "django", *arguments]
-        done = subprocess.run(command, env=self.environ, cwd=ROOT, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise AgentFailed(f"{' '.join(arguments)} has failed\n{done.stderr}")
-
     def another_account(self) -> DSN:
         """Return a new account on the database, whose statements are not counted as the workers'."""
         assert self.dsn.database is not None

@@ -11,6 +11,7 @@ from bench.agents.dashboard import NAMES, SLOTS
 from bench.copies import Originals, without_redo_log
 from bench.embedded import embedded_on
 from bench.harness.peer import wait_until
+from bench.harness.project import manage
 from orbit.sandbox.mysql.server import admin_cursor
 
 if TYPE_CHECKING:
@@ -96,7 +97,7 @@ class Shop:
             "BENCH_FOLDER": str(folder),
         }
         self.admin = server.admin.with_database(self.system.dsn.database)
-        self.system.manage("migrate")
+        manage(self.system, "migrate")
         with self.system.worker(APP):
             self.ids = self._send(STORED)
             self._until_none(_UNFINISHED, "each kind of task has ended")
@@ -142,7 +143,7 @@ class Shop:
     def _repair(self, celery_id: str) -> None:
         (self.system.folder / "repaired").touch()
         task_id = self._sql("SELECT task_id FROM orbit_tasks WHERE LOCATE(%s, labels)", celery_id)
-        self.system.manage("orbit", "task", "retry", task_id)
+        manage(self.system, "orbit", "task", "retry", task_id)
         self._until_none(_UNFINISHED, "the retry has ended")
 
     def _send(self, calls: Mapping[Call, int]) -> dict[Call, str]:

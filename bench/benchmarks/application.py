@@ -16,7 +16,6 @@ is compared with, because a server gets faster as it warms up.
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -25,16 +24,15 @@ from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.embedded import running_embedded
-from bench.harness.agent import ROOT
 from bench.harness.meters import pss_mib
 from bench.harness.mix import KINDS
 from bench.harness.rounds import Run, Sample, Side
 from bench.orbit import run_folder, running_orbit
+from bench.peers.celery_process import running_celery
 from bench.peers.redis import running_redis
 from bench.peers.tasks_db import running_tasks_db
 from bench.receiver import running_receiver
 from orbit.sandbox.mysql.server import Database
-from orbit.sandbox.processes.child import end, spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -124,21 +122,9 @@ def _celery(run: Run) -> Iterator[_Application]:
         run_folder() as folder,
         running_redis(run, folder) as system,
         system.agent("celery_mix_producer") as producer,
-        _running_celery(system),
+        running_celery(system, APP),
     ):
         yield _Application(system, producer, "celery", Counter)
-
-
-@contextmanager
-def _running_celery(system: System) -> Iterator[None]:
-    words = [sys.executable, "-m", "celery", f"--app={APP}", "worker"]
-    with (system.folder / "celery.log").open("wb") as log:
-        worker = spawn(words, environ=system.environ, folder=ROOT, stdout=log, stderr=log)
-    try:
-        with system.counting("celery", worker.pid):
-            yield
-    finally:
-        end(worker)
 
 
 def _trickle(application: _Application, tasks: int) -> Sample:

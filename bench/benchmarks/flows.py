@@ -2,7 +2,8 @@
 
 Each side is one `receiver work` with an embedded Orbit and 8 child processes. Our result backend is compared with
 django-celery-results, on a MySQL server of its own with the same settings. Statements and commits are those of the
-worker, without those of the application that sends the flow and polls for its result.
+worker, without those of the application that sends the flow and polls for its result. With `--against`, a commit
+that has no result backend gets django-celery-results, and its samples say so.
 
 A large join is compared with one of a tenth of its size, so a ratio of 10 means that a member costs the same in both.
 Each gets a new worker, because a process keeps the memory that it has once needed. The peak is the largest proportional
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from bench.benchmarks.application import sender
 from bench.embedded import Embedded, running_embedded
 from bench.harness.meters import pss_mib
+from bench.harness.project import OUR_BACKEND, THEIR_BACKEND, backend_facts, manage
 from bench.harness.rounds import Run, Sample, Side
 
 if TYPE_CHECKING:
@@ -28,7 +30,6 @@ if TYPE_CHECKING:
     from bench.harness.agent import Agent
 
 APP: Final = "bench.agents.flows:app"
-OURS: Final = "receiver.celery:Backend"
 CHORD: Final = "a chord of 300"
 CHAIN: Final = "a step of a chain"
 JOINS: Final = {"after, 10,000 beside 1,000": "after", "a chord, 10,000 beside 1,000": "chord"}
@@ -40,10 +41,10 @@ MEMORY_S: Final = 0.5
 def measure(run: Run) -> None:
     """Compare both backends, and both sizes of each kind of join."""
     run.uses("Celery", f"{version('celery')}, prefork")
-    with _project(run, OURS) as ours:
+    with _project(run, OUR_BACKEND) as ours:
         if run.wants(CHORD, CHAIN):
             run.uses("django-celery-results", f"{version('django-celery-results')}, CONN_MAX_AGE=None, PyMySQL")
-            with _project(run, "django-db") as theirs, _working(*ours, "chord"), _working(*theirs, "chord"):
+            with _project(run, THEIR_BACKEND) as theirs, _working(*ours, "chord"), _working(*theirs, "chord"):
                 sides = {"Backend": ours, "django-celery-results": theirs}
                 for case, kind, tasks in ((CHORD, "chord", run.scaled(300)), (CHAIN, "chain", run.scaled(30, least=2))):
                     run.compare(
@@ -59,7 +60,7 @@ def _project(run: Run, backend: str) -> Iterator[tuple[Embedded, Agent]]:
     """Yield a migrated project with this result backend, and its application."""
     with running_embedded(run) as system:
         system.environ |= {"DJANGO_SETTINGS_MODULE": "bench.agents.flows_settings", "CELERY_RESULT_BACKEND": backend}
-        system.manage("migrate")
+        manage(system, "migrate")
         with sender(system, system.server, system.dsn, "flows") as producer:
             yield system, producer
 
@@ -79,7 +80,8 @@ def _speed(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:
     return Sample(
         {"ms": seconds * 1000 / (tasks if kind == "chain" else 1)},
         system.cpu_ms(cpu, tasks),
-        {"statements": used.total() / tasks, "commits": used["commit"] / tasks},
+        {"statements": used.total() / tasks, "commits": used["commit"] / tasks}
+        | backend_facts(system.environ["CELERY_RESULT_BACKEND"]),
     )
 
 
