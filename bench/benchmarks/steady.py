@@ -9,7 +9,8 @@ All figures are for one task. A round ends when nothing is left to do: each resu
 row of the outbox is marked. The queries that wait for this have another account, as the sender has, so their statements
 and rows are not counted. The CPU time is that of the workers, with their children and nodes, and of the whole server.
 It includes what a worker does at rest, which is a large part at 2 tasks a second. django-tasks-db has no figure for
-COMMITs, because most of its writes commit by themselves.
+COMMITs, because most of its writes commit by themselves. "reads" is the sum of MySQL's Handler_read counters. Unlike
+the rows examined, it includes each search of an index that finds nothing.
 
 "to start" is the time from just before `.delay()` to the first line of the body, which notes it in a file. "to get"
 ends when `.get()` returns, which polls every 50 ms for each fourth task. That case has a Django project on both sides.
@@ -69,17 +70,24 @@ POLL_S: Final = 0.1
 
 _FINISHED: Final = """
     SELECT 1 FROM DUAL
-    WHERE (SELECT COUNT(*) FROM receiver_task_views WHERE state = 'SUCCEEDED') = %s
-    AND NOT EXISTS (SELECT 1 FROM receiver_outbox WHERE state = 'waiting')
+    WHERE NOT EXISTS (SELECT 1 FROM receiver_outbox WHERE state = 'waiting')
     AND NOT EXISTS (SELECT 1 FROM orbit_deliveries WHERE acked_at IS NULL)
+    AND %(tasks)s = (
+        SELECT COUNT(*) FROM receiver_task_views JOIN receiver_inbox USING (consumer_name, queue_id)
+        WHERE state = 'SUCCEEDED' AND event_id = last_event_id
+    )
 """
+_HAS_VALUES: Final = "AND %(tasks)s = (SELECT COUNT(*) FROM receiver_results WHERE state = 'SUCCESS')"
 _TASKS_DB_FINISHED: Final = """
-    SELECT COUNT(*) FROM django_tasks_database_dbtaskresult WHERE status = 'SUCCESSFUL' HAVING COUNT(*) = %s
+    SELECT COUNT(*) FROM django_tasks_database_dbtaskresult WHERE status = 'SUCCESSFUL' HAVING COUNT(*) = %(tasks)s
 """
 _USAGE: Final = """
-    SELECT SUM(IF(EVENT_NAME = 'statement/sql/commit', COUNT_STAR, 0)), SUM(COUNT_STAR), SUM(SUM_ROWS_EXAMINED)
+    SELECT SUM(IF(EVENT_NAME = 'statement/sql/commit', COUNT_STAR, 0)), SUM(COUNT_STAR), SUM(SUM_ROWS_EXAMINED), (
+        SELECT SUM(VARIABLE_VALUE) FROM performance_schema.status_by_user
+        WHERE USER = %(user)s AND VARIABLE_NAME LIKE 'Handler_read%%'
+    )
     FROM performance_schema.events_statements_summary_by_user_by_event_name
-    WHERE USER = %s AND EVENT_NAME LIKE 'statement/sql/%%'
+    WHERE USER = %(user)s AND EVENT_NAME LIKE 'statement/sql/%%'
 """
 
 
@@ -192,9 +200,8 @@ def ours(
         for _ in range(workers):
             stack.enter_context(system.worker(APP))
         cursor = stack.enter_context(admin_cursor(system.server.admin.with_database(system.dsn.database)))
-        yield Running(
-            system, producer, partial(_finds, cursor, _FINISHED), partial(_usage, cursor, system.dsn.user), backend
-        )
+        finished = partial(_finds, cursor, _FINISHED if backend in {None, THEIR_BACKEND} else _FINISHED + _HAS_VALUES)
+        yield Running(system, producer, finished, partial(_usage, cursor, system.dsn.user), backend)
 
 
 @contextmanager
@@ -230,10 +237,10 @@ def _celery(run: Run) -> Iterator[Running]:
 
 
 def _finds(cursor: Cursor, query: str, tasks: int) -> bool:
-    return bool(cursor.execute(query, (tasks,)))
+    return bool(cursor.execute(query, {"tasks": tasks}))
 
 
 def _usage(cursor: Cursor, user: str) -> Counter[str]:
-    cursor.execute(_USAGE, (user,))
-    ((commits, statements, examined),) = cursor.fetchall()
-    return Counter({"commits": int(commits), "statements": int(statements), "rows examined": int(examined)})
+    cursor.execute(_USAGE, {"user": user})
+    (counts,) = cursor.fetchall()
+    return Counter(dict(zip(("commits", "statements", "rows examined", "reads"), map(int, counts), strict=True)))

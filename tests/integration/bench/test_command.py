@@ -124,6 +124,24 @@ def test_flows_are_compared_with_django_celery_results_and_with_smaller_ones():
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
 
 
+def test_steady_counts_the_work_of_a_task_beside_celery_on_redis():
+    # It fails unless each task has run once, and has its stored result.
+    counted = bench("steady", "--cases=one worker at 20/s; beside Celery on Redis at 20/s")
+    lines = {line["unit"]: line for line in counted}
+    assert list(lines) == ["commits", "statements", "CPU ms", "p50 ms to start"]
+    assert lines["statements"]["subject"] > lines["commits"]["subject"] > 0
+    assert min(lines["p50 ms to start"]["subject"], lines["p50 ms to start"]["reference"]) > 0
+
+
+@pytest.mark.parametrize(("name", "case"), [("steady", "get"), ("flows", "a step of a chain")])
+def test_a_release_without_a_result_backend_gets_django_celery_results(name: str, case: str, tmp_path: Path) -> None:
+    bench(name, "--against=63de22ce", f"--cases={case}", f"--results={tmp_path}")
+    (saved,) = tmp_path.glob("*.json")
+    (result,) = json.loads(saved.read_text())["results"]
+    said = {role: "with django-celery-results" in sample["facts"] for role, (sample,) in result["samples"].items()}
+    assert said == {"subject": False, "reference": True}
+
+
 @pytest.mark.timeout(600)  # it sets up two projects, and waits for a routine that a worker runs once a minute
 def test_each_page_of_the_dashboard_is_compared_in_two_sizes():
     # It fails unless each page has the content that it should have.
