@@ -122,12 +122,14 @@ class LanePool:
         """Whether nothing is written, because the server confirms no COMMIT."""
         return self._abandoned.refusing
 
-    def separate(self, name: str, *, waits_s: float = 0.0) -> Lane:
+    def separate(self, name: str, *, waits_s: float = 0.0, silence_s: int | None = None) -> Lane:
         """Return a new lane that only reads, for one user with its own connection. The pool does not close it.
 
-        `waits_s` is added to the time limit of its statements, for those that wait on purpose.
+        `waits_s` is added to the time limit of its statements, for those that wait on purpose. After `silence_s`
+        without a statement or a ping, the server ends its session, and so releases its named locks.
         """
         times = replace(self._times, statement_s=self._times.statement_s + waits_s)
+        times = times if silence_s is None else replace(times, wait_timeout_s=silence_s)
         return self._make(name=f"{self._name}-{name}", only_reads=True, times=times)
 
     async def __aenter__(self) -> Self:

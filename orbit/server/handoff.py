@@ -5,7 +5,7 @@ statements that lock its instance or subscription along with its own. It takes t
 has its locks, because these can take seconds, and a taken session makes no claims until the transaction is over. If
 anything is in the way, the task or delivery waits for a claim as usual.
 
-Only the lease differs: `services.workers.claim_step` has that of tasks, and `services.offers` that of deliveries.
+Only the lease differs: `services.workers.new_tasks` has that of tasks, and `services.offers` that of deliveries.
 """
 
 from __future__ import annotations
@@ -138,5 +138,5 @@ class Handoff:
 
 
 def _queues_of_workers(kinds: Iterable[Hashable]) -> set[str]:
-    """A worker's kinds are tuples that begin with its queue (`claim_step.kind_of`). A consumer's kind is a text."""
+    """A worker's kinds are tuples that begin with its queue (`new_tasks.kind_of`). A consumer's kind is a text."""
     return {kind[0] for kind in kinds if isinstance(kind, tuple)}

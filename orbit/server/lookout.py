@@ -7,6 +7,7 @@ Otherwise, once a second is enough. So in the first second after the start of a 
 second.
 
 An embedded node asks less often (`Limits.node_others_s`), because its own worker and receiver usually take the work.
+For the same reason, it leaves new deliveries to the node that has made them, until that has missed its next group.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit.runtime.throttle import GROUP_S
 from orbit.server.records import news as sql
 from orbit.server.wake import instance_key, queue_key, schedules_key, subscription_key
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
 
 OTHERS_LOOKS: Final = 8
 """Another node counts as running until so many queries have not found it. It may only be connecting again."""
+
+_LEFT_TO_OWN_NODE_US: Final = round(2 * GROUP_S * 1e6)
 
 _KEYS: Final[dict[str, Callable[[str], str]]] = {
     sql.SUBSCRIPTION: subscription_key,
@@ -77,6 +81,7 @@ class Lookout:
         parameters: dict[str, Parameter] = {
             **self._locks,
             "node": self._platform.node,
+            "age_us": 0 if self._platform.parent_token is None else _LEFT_TO_OWN_NODE_US,
             # An IN list must not be empty, and no id is empty.
             "subscription_ids": wake.watched(subscription_key("")) or [""],
             "queue_ids": wake.watched(queue_key("")) or [""],

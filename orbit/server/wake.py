@@ -23,6 +23,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import Stage
+from orbit.runtime.throttle import Throttle
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -111,6 +112,8 @@ class Wake:
     def __init__(self) -> None:
         self._watches: dict[str, set[Watch]] = {}
         self._timers = 0
+        self.throttle = Throttle(self.notify)
+        """Notifies about what nobody waits for."""
 
     @contextmanager
     def watch(self, *keys: str) -> Iterator[Watch]:

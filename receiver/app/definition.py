@@ -29,7 +29,7 @@ from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
 from receiver.flows.end import carried_by, has_end, without_end
-from receiver.handler.router import NoRoute, Router
+from receiver.handler.router import OTHERS, NoRoute, Router
 from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
@@ -251,6 +251,10 @@ class App(Router, WorkerRunner):
     def own_function_for(self, event: Event) -> Function | None:
         """Return the function that was registered for an event's type and state. Not for applications."""
         return super()._function_for(event)
+
+    def has_function_for_success(self, name: str) -> bool:
+        """Whether a function was registered for the successes of a type of task. Not for applications."""
+        return self._routes.get(name, self._routes.get(OTHERS, {})).get("SUCCEEDED") is not None
 
     def _function_beside_end(self, event: Event) -> Function | None:
         """An end that only a later release can write waits for a process of that release."""

@@ -1,7 +1,7 @@
-"""Keep a revoked task from running.
+"""Keep a revoked task from running, and tell which results nobody waits for.
 
-Only a worker asks this, never the body of an `exactly_once` task. Otherwise, a replay would lose the rows of a body
-whose revocation came too late.
+Only a worker asks for revocations, never the body of an `exactly_once` task. Otherwise, a replay would lose the rows
+of a body whose revocation came too late.
 """
 
 from __future__ import annotations
@@ -10,10 +10,14 @@ from typing import TYPE_CHECKING
 
 from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
+from receiver.app import exactly_once
+from receiver.flows.end import has_only_states
 from receiver.outbox.revocations import REVOKED, target
 from receiver.outbox.revoked import Lookup
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit.protocol.json.strict import Value
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.call import AnyCall
@@ -26,7 +30,10 @@ if TYPE_CHECKING:
 class AppGate:
     """The `Gate` of an App's worker."""
 
-    def __init__(self) -> None:
+    def __init__(self, app: App) -> None:
+        self._app = app
+        self.has_blocked: Callable[[], bool] = lambda: True
+        """Whether a task may wait for others with `after`. Only the relay of this process can rule that out."""
         self.revoked: Revoked | None = None
         """None in a worker without the application's database."""
 
@@ -48,6 +55,17 @@ class AppGate:
         """Return the handler's own outcome."""
         return call.word
 
+    def may_wait(self, task: AssignedTask, result: str | None) -> bool:
+        """Whether a success has neither a function, nor a body, nor a next step."""
+        return not self.has_blocked() and self._is_only_stored(task.handler, task, result)
+
+    def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
+        if self._app.has_function_for_success(name):
+            return False
+        if result is None or not result.startswith(f'{{"{exactly_once.MARK}":"{task.task_id} '):
+            return True
+        return has_only_states(result)
+
     async def _revocation_of(self, task: AssignedTask) -> Revocation | None:
         lookup = self.lookup_for(task.key, task.payload_version, task.payload)
         return await self.revoked.find(lookup) if self.revoked and lookup else None
@@ -57,5 +75,5 @@ def gate_of(app: App) -> AppGate:
     """Return the gate that an extension has given the App, or else give it the usual one."""
     registry = registry_of(app)
     if not isinstance(registry.gate, AppGate):
-        registry.gate = AppGate()
+        registry.gate = AppGate(app)
     return registry.gate

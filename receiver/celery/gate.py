@@ -20,7 +20,7 @@ from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery import envelope, first_sent, revoking
-from receiver.celery.messages import PAYLOAD_VERSION, message_in
+from receiver.celery.messages import CARRIER, LARGE, PAYLOAD_VERSION, message_in
 from receiver.celery.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
 from receiver.outbox.revocations import REVOKED
@@ -62,8 +62,7 @@ class CeleryGate(AppGate):
     """Only `active` and `totals` are for other threads."""
 
     def __init__(self, app: App) -> None:
-        super().__init__()
-        self._app = app
+        super().__init__(app)
         self._running: dict[AnyCall, _Running] = {}
         self._watching: asyncio.Task[None] | None = None
         self._paces: dict[str, Pace] = {}
@@ -126,6 +125,13 @@ class CeleryGate(AppGate):
         if running and running.terminate_signal and isinstance(call.word, Broke | Uncalled):
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.word
+
+    def may_wait(self, task: AssignedTask, result: str | None) -> bool:
+        """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
+        if not _is_celerys(task.payload_version):
+            return super().may_wait(task, result)
+        name = task.labels.get("task", task.handler) if task.handler in {CARRIER, LARGE} else task.handler
+        return self._is_only_stored(name, task, result)
 
     async def _watch(self) -> None:
         while self._running:

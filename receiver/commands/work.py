@@ -196,7 +196,8 @@ async def _work(
         gate_of(app).revoked = revoked = Revoked(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
-        monitor.relay.activity.has_backlog = lambda: worker_of(app).has_backlog
+        monitor.relay.work_with(worker_of(app))
+        gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
         monitor.stalled = stalled = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:

@@ -35,7 +35,6 @@ from receiver.observe.monitor import Monitor
 from receiver.observe.node import NodeReader
 from receiver.observe.tally import Tally
 from receiver.observe.waiting import count_waiting
-from receiver.outbox.commits import CommitWatch
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
@@ -208,7 +207,6 @@ async def consume(
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
                 mistakes = record(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
-                commits = CommitWatch(lanes, allowance, relay.activity).run()
                 watches = [
                     outages,
                     early.run(embedded=settings.embedded),
@@ -217,7 +215,7 @@ async def consume(
                     ),
                     mistakes,
                     relay.run(),
-                    commits,
+                    relay.lead.run(allowance, shutdown.drain),
                     raising,
                     allowance.close_spare(),
                 ]

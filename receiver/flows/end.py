@@ -134,6 +134,15 @@ def carried_by(event: Event) -> Carried:
     return _decode(event.result or "")
 
 
+def has_only_states(result: str) -> bool:
+    """Whether a marked result has an end from which nothing follows but rows of the result backend."""
+    try:
+        end = _decode(result).end
+    except msgspec.ValidationError:  # it hands a payload back
+        return False
+    return not (end.members or end.steps or end.chords or end.closed)
+
+
 def without_end(event: Event) -> Event:
     """Return an event as a user's function gets it: with the task's own value, or the details of its failure."""
     if not has_end(event):

@@ -13,6 +13,8 @@ tenants               which outbox gets a task after its connection has changed 
 progress              the query with which the application reads a task's state and result
 successors            which task a key stands for after a person's repair
 relay                 submits the committed rows; it runs in every receiver
+lead, marks           the one relay that looks for new rows, and those that it has sent without a claim
+sending               submits rows, if possible through the worker of the relay's process
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
 replayed, changed     the tasks that a replay derives again, and those of them that had other arguments

@@ -3,6 +3,8 @@
 By the clock, each pause is a quarter of the time since a row was last found, or written in this process. Announcements
 are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
 
+While another relay leads, this one only looks for what that has left, and for what its own process has written.
+
 While the worker of this process has a backlog, a new task would only wait in Orbit. So the pauses grow, by the rule of
 `Load`, and the commits of an embedded Orbit end none of them. A worker with a free slot has its own relay.
 """
@@ -16,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.load import Load
+from orbit.runtime.throttle import GROUP_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -23,8 +26,10 @@ if TYPE_CHECKING:
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.02
-"""An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
+"""The next wait for a COMMIT begins so long after a poll, so that a busy server makes no relay spin."""
 UNDER_LOAD_S: Final = 0.25
+STANDBY_S: Final = 2 * GROUP_S
+"""The pause while another relay leads. That one marks a row within half of this time."""
 ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
@@ -44,10 +49,18 @@ class Activity:
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
         """Whether tasks wait for the worker of this process."""
+        self.stands_by = False
+        """Whether another relay leads."""
         self._load = Load(UNDER_LOAD_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         self._announcement: asyncio.Future[None] | None = None
+        """The watch waits for this, from its announcement until it may wait for the next COMMIT."""
+        self._has_news = False
+        """Whether a COMMIT was announced since the last poll began."""
+        self._has_found = False
+        self._is_follow_up = False
+        """Whether the last poll has found rows, and whether it has come because the one before had."""
         self._announcing = False
         self._by_clock = False
         """Whether the last pause has ended without an announcement."""
@@ -59,13 +72,20 @@ class Activity:
         self._written_at = time.monotonic()
         self._changed.set()
 
+    @property
+    def has_just_written(self) -> bool:
+        """Whether this process may have a new row, which its own worker could start sooner than the leader's."""
+        return time.monotonic() - self._written_at < STANDBY_S
+
     def found(self) -> None:
-        """Learn that a poll has found rows, and that they were claimed."""
+        """Learn that a poll has found rows, and that they are being sent."""
         self._found_at, self._missed = time.monotonic(), self._by_clock
+        self._has_found = True
 
     async def announce(self) -> None:
-        """Ask for a poll, because something was committed, and return when it begins. Safe to cancel."""
-        self._announcing, self._announcement = True, asyncio.get_running_loop().create_future()
+        """Ask for a poll, because something was committed, and return when another may follow. Safe to cancel."""
+        self._announcing = self._has_news = True
+        self._announcement = asyncio.get_running_loop().create_future()
         self._changed.set()
         await asyncio.shield(self._announcement)
 
@@ -88,15 +108,26 @@ class Activity:
         """Wait until the next poll. Safe to cancel."""
         begun = time.monotonic()
         await self._wait_under_load(begun)
+        has_found, self._has_found = self._has_found, False
+        was_follow_up, self._is_follow_up = self._is_follow_up, False
+        if self._announcement is not None and not self._has_news:
+            if has_found or not was_follow_up:
+                await self._wait(begun, self._gap_s)
+            if has_found and not self._missed:
+                # These rows cause commits of our own, so a wait would only return at once.
+                self._is_follow_up = True
+                return
+            self._announcement.set_result(None)
+            self._announcement = None
+        await self._wait(begun, self._pause_s)
+        self._by_clock, self._has_news = not self._has_news, False
+
+    async def _wait(self, begun: float, length_s: Callable[[float], float]) -> None:
         with suppress(TimeoutError):
-            while (left_s := begun + self._pause_s(begun) - time.monotonic()) > 0:
+            while (left_s := begun + length_s(begun) - time.monotonic()) > 0:
                 self._changed.clear()
                 async with asyncio.timeout(left_s):
                     await self._changed.wait()
-        announcement, self._announcement = self._announcement, None
-        self._by_clock = announcement is None
-        if announcement is not None:
-            announcement.set_result(None)
 
     async def _wait_under_load(self, begun: float) -> None:
         """The worker has another thread, so this asks it again and again."""
@@ -107,13 +138,21 @@ class Activity:
             await asyncio.sleep(min(left_s, GAP_S))
         self._load.note(time.monotonic(), loaded=loaded)
 
-    def _pause_s(self, begun: float) -> float:
-        by_clock_s = _quarter(begun - max(self._found_at, self._written_at))
-        if self._announcement is None:
-            return ANNOUNCED_S if self._announcing and not self._missed else by_clock_s
+    def _gap_s(self, begun: float) -> float:
+        """The commits of the gap then cause one poll together."""
+        if self._missed:
+            return 0.0
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        gap_s = GAP_S if self._found_at or self._by_clock else LONGEST_S
-        return min(gap_s, by_clock_s if self._missed else _quarter(begun - self._written_at))
+        return min(GAP_S if self._found_at else LONGEST_S, _quarter(begun - self._written_at))
+
+    def _pause_s(self, begun: float) -> float:
+        if self._has_news:
+            return 0.0
+        if self.stands_by and not self.has_just_written:
+            return STANDBY_S
+        if self._announcing and not self._missed:
+            return ANNOUNCED_S
+        return _quarter(begun - max(self._found_at, self._written_at))
 
 
 def _quarter(silence_s: float) -> float:

@@ -1,7 +1,8 @@
 """The relay's transactions. A claim moves the due time of some rows and commits, so no lock lasts while Orbit is asked.
 
 A claim skips locked rows, and remembers no position: a row that commits late is as due as any other. If a claim or its
-outcome is lost, the rows become due again, and Orbit recognises their keys.
+outcome is lost, the rows become due again, and Orbit recognises their keys. A leading relay needs no claim for
+the few rows that its poll has read; see `marks`.
 
 A new due time or state moves the row in the index `by_state`, so it must wait if the application has locked that gap.
 A claim `InPlace` changes no indexed column, and so never waits for a gap.
@@ -11,7 +12,7 @@ A claim `InPlace` changes no indexed column, and so never waits for a gap.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.inbox.access import sql
@@ -20,7 +21,7 @@ from receiver.outbox.outcome import HELD, State
 from receiver.outbox.request import NO_QUEUE, valid_time
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from orbit.mysql.transaction import Asked, Transaction
@@ -31,10 +32,15 @@ LEASE_S: Final = 15
 BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
+FEW: Final = 16
+"""A poll reads at most so many rows of a queue. If there are as many, all relays can share them by claims."""
+_POLLED_BYTES: Final = 16 * 1024
+"""A larger request is only read by a claim."""
 
 _DUE: Final = (
     "FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6)"
+    " AND operation_key IN ($sent) IS NOT TRUE"
     # No statement could name a key with half of a surrogate pair, so its row stays waiting.
     " AND COALESCE(chosen_queue_id, $own) = $own AND HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
 )
@@ -48,15 +54,29 @@ _BLOCKED: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state) WHERE state = 'blocked' AND queue_id IN ($own, '') AND due_at"
 )
 
-FIRST_DUE: Final = sql(
-    "SELECT "
-    + "".join(f"(SELECT due_at {_DUE.format(queue)} ORDER BY due_at LIMIT 1), " for queue in ("$own", "''"))
-    + f"EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)), EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1))"
-)
-LOCK_DUE: Final = sql(
-    f"SELECT {_NAMES}, IF(LENGTH(request) <= {_SMALL_BYTES}, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
+_CLAIMED: Final = (
+    f"{_NAMES}, IF(LENGTH(request) <= $bytes, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
-    f" CAST(due_at AS BINARY) {_DUE.format('$queue_id')} AND ($repeat OR reason IS NULL)"
+    " CAST(due_at AS BINARY)"
+)
+"""The columns of `Claimed`."""
+_NO_ROW: Final = ", ".join(["NULL"] * 8)
+
+_POLL: Final = (
+    f"IS_USED_LOCK($lock), EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)),"
+    f" EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_ROW}"
+) + "".join(
+    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, {_CLAIMED} {_DUE.format(queue)}"
+    f" ORDER BY due_at, operation_key LIMIT {FEW})"
+    for number, queue in enumerate(("$own", "''"))
+)
+
+POLL: Final = sql(f"SELECT NULL, NULL, {_POLL}")
+"""One row with what `Due` knows of the whole table, and the first due rows, each with the number of its queue."""
+POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, {_POLL}")
+"""MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
+LOCK_DUE: Final = sql(
+    f"SELECT {_CLAIMED} {_DUE.format('$queue_id')} AND ($repeat OR reason IS NULL)"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
@@ -66,10 +86,10 @@ POSTPONE: Final = sql(f"{_CHOOSE}, due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S
 MARK_HELD: Final = sql(f"{_CHOOSE}, reason = '{HELD}' {_THESE}")
 LOCK_THESE: Final = sql(f"SELECT {_NAMES}, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_SUBMITTED: Final = sql(
-    f"UPDATE {_BY_KEY} SET state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
+    f"{_CHOOSE}, state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
     f" due_at = UTC_TIMESTAMP(6) {_THESE}"
 )
-MARK_FAILED: Final = sql(f"UPDATE {_BY_KEY} SET state = $state, reason = $reason, due_at = UTC_TIMESTAMP(6) {_THESE}")
+MARK_FAILED: Final = sql(f"{_CHOOSE}, state = $state, reason = $reason, due_at = UTC_TIMESTAMP(6) {_THESE}")
 
 
 class Claimed(NamedTuple):
@@ -101,27 +121,70 @@ class InPlace(NamedTuple):
 
 
 class Due(NamedTuple):
-    """Which of a relay's queue and NO_QUEUE have due rows, first the one that has waited longer.
+    """The first due rows of a relay's queue and of NO_QUEUE, first those of the one that has waited longer.
 
-    `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of one is due.
+    `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of one is due. `leader` is
+    the session that has the relays' lock. Only for that one, `executed` has the GTIDs that the poll has seen.
     """
 
-    queues: list[str]
+    queues: dict[str, list[Claimed]]
     needs_check: bool
     has_blocked: bool
+    leader: int | None
+    executed: str | None
+
+    @property
+    def keys(self) -> set[str]:
+        """The keys of the rows."""
+        return {row.key for rows in self.queues.values() for row in rows}
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether these are all due rows, and have their requests."""
+        queues = self.queues.values()
+        return all(len(rows) < FEW and all(len(row.request) == row.size for row in rows) for rows in queues)
 
 
-async def poll(transaction: Transaction, queue_id: str) -> Due:
-    """Return what is due for the relay of this queue."""
-    ((*times, needs_check, has_blocked),) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
-    due = [(valid_time(at), name) for at, name in zip(times, (queue_id, NO_QUEUE), strict=True) if at]
-    return Due([name for _, name in sorted(due)], bool(needs_check), bool(has_blocked))
+async def poll(
+    transaction: Transaction, queue_id: str, *, lock: str = "none", sent: Sequence[str] = (), leads: bool = False
+) -> Due:
+    """Return what is due for the relay of a queue, except what it has `sent`. Only one that `leads` gets requests."""
+    found = await transaction.fetch(
+        POLL_AS_LEADER if leads else POLL,
+        {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _POLLED_BYTES if leads else 0},
+    )
+    ((executed, leader, needs_check, has_blocked),) = (row[1:5] for row in found if row[0] is None)
+    queues: dict[str, list[Claimed]] = {}
+    for number, row in sorted(((row[0], _claimed(row[5:])) for row in found if row[0] is not None), key=_place):
+        queues.setdefault((queue_id, NO_QUEUE)[number], []).append(row)
+    return Due(queues, bool(needs_check), bool(has_blocked), leader, executed)
+
+
+def _place(numbered: tuple[int, Claimed]) -> tuple[bytes, str]:
+    return numbered[1].due_at, numbered[1].key
+
+
+def _claimed(columns: Sequence[Any]) -> Claimed:
+    row = Claimed._make(columns)
+    return row._replace(old_since=row.old_since and valid_time(row.old_since))
+
+
+def _or_null(keys: Sequence[str]) -> list[Any]:
+    """An IN list must not be empty."""
+    return [*keys] or [None]
 
 
 async def claim(
-    transaction: Transaction, queue_id: str, most: int, *, own: str, choose: bool, place: InPlace | None = None
+    transaction: Transaction,
+    queue_id: str,
+    most: int,
+    *,
+    own: str,
+    choose: bool,
+    place: InPlace | None = None,
+    sent: Sequence[str] = (),
 ) -> list[Claimed]:
-    """Claim the rows that have been due longest, as many as fit into one request.
+    """Claim the rows that have been due longest, as many as fit into one request, except those that are `sent`.
 
     `own` is the relay's queue. With `choose`, rows that name no queue record `own` before they are sent, so that no
     relay sends them to another queue later.
@@ -129,10 +192,11 @@ async def claim(
     rows: list[Claimed] = []
     size = 0
     wanted = {"queue_id": queue_id, "own": own, "most": most, **(place or InPlace())._asdict()}
-    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, wanted)):
+    wanted |= {"sent": _or_null(sent), "bytes": _SMALL_BYTES}
+    for row in map(_claimed, await transaction.fetch(LOCK_DUE, wanted)):
         if (size := size + row.size) > BATCH_BYTES and rows:
             break
-        rows.append(row._replace(old_since=row.old_since and valid_time(row.old_since)))
+        rows.append(row)
     if large := [row.key for row in rows if row.size > _SMALL_BYTES]:
         texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
@@ -144,17 +208,18 @@ async def claim(
     return rows
 
 
-async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, own: str) -> None:
-    """Record the outcomes. A row that the application has locked meanwhile is left for a later try.
+async def settle(
+    transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, own: str, choose: bool = False
+) -> list[Claimed]:
+    """Record the outcomes. Return the rows that the application has locked meanwhile, or that are gone.
 
-    `own` is the relay's queue.
+    `own` is the relay's queue. With `choose`, the rows record it, as their claim would have.
     """
     tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
     failed: dict[SendResult, list[str]] = defaultdict(list)
-    for key, sha256, state in await transaction.fetch(
-        LOCK_THESE, {"queue_id": queue_id, "keys": [k for k, _ in tried]}
-    ):
+    locked = await transaction.fetch(LOCK_THESE, {"queue_id": queue_id, "keys": [key for key, _ in tried]})
+    for key, sha256, state in locked:
         if (outcome := tried.get((key, sha256))) is None:
             continue  # it was discarded, and another task has taken its key
         if state == State.SUBMITTED:
@@ -163,12 +228,15 @@ async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Clai
             submitted[key] = outcome.task_id
         elif state == State.WAITING:
             failed[outcome].append(key)
+    these = {"queue_id": queue_id, "chosen": own if choose else None}
     writes: list[Asked] = [
-        (MARK_FAILED, {"queue_id": queue_id, "keys": keys, "state": outcome.state.value, "reason": outcome.reason})
+        (MARK_FAILED, {**these, "keys": keys, "state": outcome.state.value, "reason": outcome.reason})
         for outcome, keys in failed.items()
     ]
     if submitted:
-        writes.append((MARK_SUBMITTED, {"queue_id": queue_id, "keys": [*submitted], "task_ids": [*submitted.values()]}))
+        writes.append((MARK_SUBMITTED, {**these, "keys": [*submitted], "task_ids": [*submitted.values()]}))
     for write in writes:
         await transaction.execute(*write)
     await changed.note(transaction, own, [row.key for row, one in outcomes.items() if one.other_payload])
+    found = {key for key, _, _ in locked}
+    return [row for row in outcomes if row.key not in found]

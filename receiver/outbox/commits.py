@@ -7,21 +7,16 @@ come. So the relay polls by the clock until a wait has seen its number, and agai
 
 from __future__ import annotations
 
-import asyncio
-from functools import partial
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.inbox.access import sql
 
 if TYPE_CHECKING:
-    from typing import Never
-
     from orbit.mysql.allowance import Allowance
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Transaction
     from receiver.outbox.activity import Activity
 
 WAIT_S: Final = 3
@@ -38,8 +33,6 @@ _SETTINGS: Final = sql(
 _POSITION: Final = "@@GLOBAL.gtid_mode, @@server_uuid, @@GLOBAL.gtid_executed"
 _READ: Final = sql(f"SELECT {_POSITION}")
 _WAIT: Final = sql(f"SELECT WAIT_FOR_EXECUTED_GTID_SET($next, {WAIT_S}), {_POSITION}")
-_NOT_SLOW: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_S}")
-_CROWDED: Final = "the server has had no connection left"
 
 _log: Final = get_logger(__name__)
 
@@ -68,10 +61,17 @@ class Position(NamedTuple):
 
 async def obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
     """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
+    return lack_of_connections(allowance) or await _unfit_settings(lane)
+
+
+def lack_of_connections(allowance: Allowance) -> str | None:
+    """Return why a relay cannot have a connection for its waits, or None."""
     if allowance.most < CONNECTIONS:
         return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {CONNECTIONS} connections"
-    if allowance.crowded:
-        return _CROWDED
+    return "the server has had no connection left" if allowance.crowded else None
+
+
+async def _unfit_settings(lane: Lane | LanePool) -> str | None:
     settings = dict(await lane.read(lambda tx: tx.fetch(_SETTINGS), budget_s=CALL_S))
     if settings.get("gtid_mode") not in {"ON", "ON_PERMISSIVE"} or settings.get("log_bin") != "ON":
         return "the server does not have both gtid_mode=ON and a binary log"
@@ -79,60 +79,63 @@ async def obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
 
 
 class CommitWatch:
-    """Announces the server's commits to `activity`. It waits on a connection of its own, beside those of `lanes`."""
+    """Follows the server's commits for one relay. Its waits raise NotCommitted, and are safe to cancel."""
 
-    def __init__(self, lanes: LanePool, allowance: Allowance, activity: Activity) -> None:
-        self._lanes = lanes
-        self._allowance = allowance
+    def __init__(self, activity: Activity) -> None:
         self._activity = activity
-        self._session = 0
+        self._position: Position | None = None
         self._polls_because: str | None = None
+        self._start_at = 0.0
+        self._check_at = 0.0
 
-    async def run(self) -> Never:
-        """Watch until this is cancelled, which closes the connection."""
-        while True:
-            try:
-                reason = await obstacle(self._lanes, self._allowance) or await self._follow()
-            except NotCommitted as error:
-                reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
-            self._activity.doubt()
-            if reason != self._polls_because:
-                _log.info("relay polls", reason=reason)
-            self._polls_because = reason
-            await asyncio.sleep(AGAIN_S)
+    @property
+    def is_following(self) -> bool:
+        """Whether it has a position to wait from."""
+        return self._position is not None
 
-    async def _follow(self) -> str:
-        """Announce commits for as long as they have the predicted numbers. Return why that has ended."""
-        async with self._lanes.separate("commits", waits_s=WAIT_S) as lane:
-            before = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
-            # The relay polls after each COMMIT, just when this process reads on after a COMMIT of its own. With only
-            # one connection to read, an idle receiver would log in again and again.
-            with self._allowance.keeping_one_more():
-                while not self._allowance.crowded:
-                    now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
-                    if now.follows(before):
-                        await self._announce(lane)
-                    elif now.gtid_mode != before.gtid_mode:
-                        return f"gtid_mode has changed to {now.gtid_mode}"
-                    elif now != before:
-                        return "the server has numbered a transaction differently than expected"
-                    before = now
-        return _CROWDED
+    async def start(self, lane: Lane) -> None:
+        """Follow the server from now on, unless that cannot work, or has failed a short time ago."""
+        if time.monotonic() < self._start_at:
+            return
+        if time.monotonic() >= self._check_at and (reason := await _unfit_settings(lane)):
+            self.give_up(reason)
+            return
+        self._check_at = time.monotonic() + AGAIN_S
+        self._position = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
 
-    async def _announce(self, lane: Lane) -> None:
-        if self._polls_because is not None:
-            self._polls_because = None
-            _log.info("relay waits for commits again")
-        # The lane stays in use. As a spare one, it would take the place of a connection that the next task needs.
-        await self._allowance.enter(lane, asyncio.get_running_loop().time() + CALL_S)
-        try:
-            await self._activity.announce()
-        finally:
-            self._allowance.leave(lane)
+    async def wait(self, lane: Lane) -> bool:
+        """Wait for the next COMMIT, and return whether it has come. Give up unless it has the predicted number."""
+        before = self._position
+        assert before is not None, "`start` has found it"
+        wanted = {"next": f"{before.server}:{before.number}"}
+        ((_, *position),) = await lane.read(lambda tx: tx.fetch(_WAIT, wanted), budget_s=WAIT_S + CALL_S)
+        self._position = now = Position(*position)
+        if now.follows(before):
+            if self._polls_because is not None:
+                self._polls_because = None
+                _log.info("relay waits for commits again")
+            return True
+        if now.gtid_mode != before.gtid_mode:
+            self.give_up(f"gtid_mode has changed to {now.gtid_mode}")
+        elif now != before:
+            self.give_up("the server has numbered a transaction differently than expected")
+        return False
 
-    async def _wait(self, before: Position, transaction: Transaction) -> Position:
-        if self._session != transaction.connection_id:
-            await transaction.execute(_NOT_SLOW)  # or every idle wait could be in the server's slow query log
-            self._session = transaction.connection_id
-        ((_, *position),) = await transaction.fetch(_WAIT, {"next": f"{before.server}:{before.number}"})
-        return Position(*position)
+    def note_seen(self, executed: str | None) -> None:
+        """Let the next wait pass over the commits that a poll has already seen."""
+        if self._position is not None and executed is not None:
+            seen = self._position._replace(executed=executed)
+            self._position = seen if seen.follows(self._position) else self._position
+
+    def stop(self) -> None:
+        """Let the relay poll by the clock."""
+        self._position = None
+        self._activity.doubt()
+
+    def give_up(self, reason: str) -> None:
+        """Stop, and do not start again for `AGAIN_S`."""
+        self.stop()
+        self._start_at = time.monotonic() + AGAIN_S
+        if reason != self._polls_because:
+            _log.info("relay polls", reason=reason)
+        self._polls_because = reason

@@ -45,8 +45,8 @@ DAMAGED: Final = SendResult(State.REFUSED, "somebody has changed the column requ
 AMBIGUOUS: Final = SendResult(
     State.REFUSED,
     "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
-    " ORBIT_QUEUE_ID. After a restore, it may already have gone to its queue, and would run again in another."
-    " With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
+    " ORBIT_QUEUE_ID. After a restore or a crash, it may already have gone to its queue, and would run again in"
+    " another. With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
 )
 FORGOTTEN: Final = SendResult(
     State.REFUSED,

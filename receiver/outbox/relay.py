@@ -1,4 +1,8 @@
-"""The relay: claim committed rows of the outbox, submit them to Orbit, and record the answers."""
+"""The relay: find committed rows of the outbox, submit them to Orbit, and record the answers.
+
+Usually one relay of a queue leads (`lead`), and sends what its poll has read, without a COMMIT before that (`marks`).
+Whenever several relays may work on the same rows, or something is in the way, a claim comes first (`claims`).
+"""
 
 from __future__ import annotations
 
@@ -7,38 +11,34 @@ import random
 import time
 from collections import Counter
 from contextlib import suppress
-from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, NotCommitted
 from orbit.protocol.backoff import reconnect_delay
-from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.http.batch import SUBMIT_MAX
-from orbit.protocol.json.values import parse_time
-from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
+from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
 from receiver.outbox import changed, claims
-from receiver.outbox.activity import Activity
-from receiver.outbox.keys import DIGEST_LABEL, is_derived
-from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, HELD, State, outcome_of
-from receiver.outbox.replayed import DJANGO_TASK
-from receiver.outbox.request import NO_QUEUE, task_in
+from receiver.outbox.activity import STANDBY_S, Activity
+from receiver.outbox.lead import Lead
+from receiver.outbox.marks import Marks
+from receiver.outbox.outcome import HELD, State
+from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
+from receiver.outbox.sending import Sender
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from typing import Never
+    from collections.abc import Awaitable, Callable, Coroutine, Mapping
+    from typing import Any, Never
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from orbit.sdk.http.tasks import Keyed
-    from receiver.outbox.claims import Claimed
+    from receiver.outbox.claims import Claimed, Due
     from receiver.outbox.outcome import SendResult
+    from receiver.outbox.sending import OwnWorker
 
 BATCHES: Final = 2
 """How many batches are under way at once. While Orbit works on one, the database works on the other."""
@@ -57,6 +57,7 @@ class Relay:
 
     `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
     `check_blocked` looks at the blocked rows that are due, and returns their number. Only an App's receiver has it.
+    Without a running `lead`, each batch is claimed.
     """
 
     def __init__(
@@ -67,9 +68,8 @@ class Relay:
         draining: asyncio.Event,
         check_blocked: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
-        self._client = client
+        self._sender = Sender(client, removed_until)
         self._lanes = lanes
-        self._removed_until = removed_until
         self._draining = draining
         self._check_blocked = check_blocked
         self._checking: asyncio.Task[None] | None = None
@@ -77,12 +77,29 @@ class Relay:
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
         self.activity = Activity()
+        self.lead = Lead(lanes, self._queue_id, self.activity, self._is_fit)
+        self.has_blocked = False
+        """Whether a row waited for other tasks at the last poll. Any thread can read this."""
+        self._worker: OwnWorker | None = None
+        self._marks = Marks(partial(self._settle, is_claimed=False))
+        self._can_mark = True
+        self._sent_by_one: set[str] = set()
+        self._sent_by_one_until = 0.0
+        self._left_to_leader: set[str] = set()
+        self._left_at = 0.0
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
+        self._claims_fully = False
+        """Whether the last batch was as large as it could be."""
         self._failures = 0
         self._repeat_at: dict[str, float] = {}
         self._reason: str | None = None
         self.submitted = 0
+
+    def work_with(self, worker: OwnWorker) -> None:
+        """Let the worker of this process start new tasks as they are submitted."""
+        self._worker = worker
+        self.activity.has_backlog = lambda: worker.has_backlog
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
@@ -97,11 +114,19 @@ class Relay:
                 for task in running:
                     task.cancel()
                 await asyncio.gather(*running, return_exceptions=True)
+                await self._marks.close()
 
     async def finish(self) -> None:
         """Give the batches that are under way a moment, so that the next instance need not wait. Safe to cancel."""
-        if self._sending:
-            await asyncio.wait(self._sending, timeout=FINISH_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_S):
+                if self._sending:
+                    await asyncio.wait(self._sending)
+                await self._marks.flush()
+
+    def _is_fit(self) -> bool:
+        """Whether a task that this relay sends now can be expected to start at once."""
+        return not self._failures and (self._worker is None or self._worker.free > 0)
 
     async def _step(self) -> None:
         # While Orbit fails, one batch at a time finds out when that is over.
@@ -112,10 +137,11 @@ class Relay:
             task.result()
         await self._back_off()
         try:
-            claimed = 0 if self._draining.is_set() else await self._claim()
+            claimed = 0 if self._draining.is_set() else await self._poll()
+            self._claims_fully = claimed >= self._most
             if not claimed:
                 self._failures = 0  # another instance or a person has dealt with the rows
-            if claimed < self._most:
+            if not self._claims_fully:
                 await self.activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
@@ -128,19 +154,67 @@ class Relay:
         if self._failures:
             await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
 
-    async def _claim(self) -> int:
-        """Begin to send a batch, if any rows are due. Return the number of its rows."""
-        poll = partial(claims.poll, queue_id=self._queue_id)
+    async def _poll(self) -> int:
+        """Begin to send the rows that are due, if they are this relay's. Return their number."""
+        session = self.lead.session
+        poll = partial(
+            claims.poll, queue_id=self._queue_id, lock=self.lead.name, sent=self._marks.keys, leads=session is not None
+        )
         due = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
         if due is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
             return 0
+        self.lead.watch.note_seen(due.executed)
+        self.has_blocked = due.has_blocked
         if due.needs_check or (due.has_blocked and time.monotonic() >= self._watch_at):
             self._begin_checks()
+        self.activity.stands_by = due.leader not in {None, session, self.lead.session}
+        if session is not None and due.leader != session:
+            self.lead.pass_on()  # the lock was lost with its connection
+        if self.activity.stands_by and not self._takes_over(due):
+            return 0
+        if session is not None and due.leader == session and due.queues:
+            if not self._is_fit():
+                await self._marks.flush()  # or the next leader would send these rows again
+                self.lead.pass_on()
+            elif await self._needs_no_claim(due):
+                return self._begin_unclaimed(due)
+        return await self._claim(due)
+
+    def _takes_over(self, due: Due) -> bool:
+        """Whether to send rows although another relay leads: there are many, it has left one, or they may be ours."""
+        is_left = False
+        if time.monotonic() >= self._left_at:
+            is_left = not self._left_to_leader.isdisjoint(due.keys)
+            self._left_to_leader, self._left_at = due.keys, time.monotonic() + STANDBY_S
+        return is_left or self._claims_fully or self.activity.has_just_written
+
+    async def _needs_no_claim(self, due: Due) -> bool:
+        if not (due.is_whole and self._can_mark and self._marks.has_room):
+            return False
+        if time.monotonic() >= self._sent_by_one_until:
+            # A new receiver leaves this relay's rows alone for longer than this answer is kept.
+            self._sent_by_one_until = time.monotonic() + GROUP_S
+            self._sent_by_one = set()
+            self._sent_by_one = await self._outbox.sent_by_one()
+        return self._sent_by_one.issuperset(due.queues)
+
+    def _begin_unclaimed(self, due: Due) -> int:
+        for queue_id, rows in due.queues.items():
+            self._marks.expect(rows)
+            self._begin(self._send_unclaimed(queue_id, rows))
+        return len(due.keys)
+
+    def _begin(self, sending: Coroutine[Any, Any, None]) -> None:
+        self.activity.found()
+        self._sending.add(asyncio.create_task(sending, name="receiver-relay"))
+
+    async def _claim(self, due: Due) -> int:
+        """Begin to send a batch, unless others have taken the rows. Return the number of its rows."""
         for queue_id in due.queues:
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
-            claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose)
+            claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose, sent=self._marks.keys)
             try:
                 rows = await self._lanes.run(partial(claim, most=self._most), budget_s=CALL_S)
             except NotCommitted as error:
@@ -149,8 +223,7 @@ class Relay:
                 await self._send_in_place(queue_id, claim, ambiguous)
                 continue
             if rows:
-                self.activity.found()
-                self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
+                self._begin(self._send(queue_id, rows, ambiguous))
                 return len(rows)
         return 0
 
@@ -187,46 +260,41 @@ class Relay:
         while not self._draining.is_set() and (
             rows := await self._lanes.run(partial(claim, most=self._most, place=place), budget_s=CALL_S)
         ):
-            self._pace(await self._submit(rows, ambiguous))
+            self._pace(await self._sender.send(rows, self._worker, ambiguous=ambiguous))
             await self._back_off()
             place = place._replace(at=rows[-1].due_at.decode(), key=rows[-1].key)
         if place.repeat:
             self._repeat_at[queue_id] = time.monotonic() + claims.LEASE_S
 
     async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
-        outcomes = await self._submit(rows, ambiguous)
+        await self._settle(queue_id, await self._submit(rows, ambiguous=ambiguous), is_claimed=True)
+
+    async def _send_unclaimed(self, queue_id: str, rows: list[Claimed]) -> None:
+        """Only the marks of submitted rows wait for their group. The others may have to be sent again."""
+        outcomes = await self._submit(rows, ambiguous=False)
+        self._marks.add(queue_id, outcomes)
+        if any(one.state is not State.SUBMITTED for one in outcomes.values()):
+            await self._marks.flush()
+
+    async def _submit(self, rows: list[Claimed], *, ambiguous: bool) -> dict[Claimed, SendResult]:
+        outcomes = await self._sender.send(rows, self._worker, ambiguous=ambiguous)
         self._pace(outcomes)
         self._count(outcomes)
-        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes, own=self._queue_id)
+        return outcomes
+
+    async def _settle(
+        self, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, is_claimed: bool
+    ) -> list[Claimed] | None:
+        """After a failure, rows are claimed until this works again, because only a claim can get round a lock."""
+        choose = queue_id == NO_QUEUE and not is_claimed
+        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes, own=self._queue_id, choose=choose)
         try:
-            await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
+            left = await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
-
-    async def _submit(self, rows: list[Claimed], ambiguous: bool) -> dict[Claimed, SendResult]:
-        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
-        rows = [row for row in rows if row not in outcomes]
-        try:
-            until = await self._removed_until() if any(row.old_since for row in rows) else None
-        except OrbitError as error:
-            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
-        tasks: dict[Claimed, Keyed] = {}
-        for row in rows:
-            if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
-                outcomes[row] = FORGOTTEN
-                continue
-            trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
-            try:
-                tasks[row] = row.key, task_in(row.request, self._queue_id), trace
-            except (InvalidJSON, msgspec.MsgspecError):
-                outcomes[row] = DAMAGED
-        results = await self._client.submit_many(tasks.values())
-        for row, result in zip(tasks, results, strict=True):
-            digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
-            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key), digest=digest)
-            if digest is None and tasks[row][1].handler == DJANGO_TASK:  # Orbit has also compared the payload's times
-                outcomes[row] = outcomes[row]._replace(other_payload=False)
-        return outcomes
+            left = None
+        self._can_mark = left is not None
+        return left
 
     def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
         """Halve the batch size if the whole batch must wait, and otherwise double it.

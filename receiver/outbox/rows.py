@@ -45,6 +45,8 @@ _OPEN: Final = "state IN ('waiting', 'refused')"
 
 RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
+RECEIVERS: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
+"""The same, once for each receiver's name."""
 GROUPS: Final = sql(
     f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
 )
@@ -176,6 +178,17 @@ class Outbox:
     async def other_queues(self) -> set[str]:
         """Return the other queues that have a receiver in this database."""
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
+
+    async def sent_by_one(self) -> set[str]:
+        """Return the values of `queue_id` whose rows only receivers of one name send.
+
+        Only those can be sent twice without harm: Orbit knows a key for each application, and a row without a queue
+        could go to another one.
+        """
+        queues = [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(RECEIVERS)) or ()]
+        if queues.count(self._queue_id) != 1:
+            return set()
+        return {self._queue_id, NO_QUEUE} if len(queues) == 1 else {self._queue_id}
 
     async def summary(self) -> Summary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""

@@ -89,7 +89,7 @@ async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Se
             these = {"queue_id": queue_id, "keys": list(known)}
             await transaction.execute(_CHOOSE, {**these, "own": own})
             await transaction.execute(
-                claims.MARK_SUBMITTED, {**these, "task_ids": [one.task_id for one in known.values()]}
+                claims.MARK_SUBMITTED, {**these, "chosen": None, "task_ids": [one.task_id for one in known.values()]}
             )
         await changed.note(transaction, own, others)
 

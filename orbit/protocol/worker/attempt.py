@@ -28,7 +28,7 @@ RETRY_AFTER_MS_MAX: Final = COUNT_MAX
 """Nearly 25 days: the longest `delay_ms` that consumers accept in an event."""
 
 _PROOF: Final = frozenset({"task_id", "attempt_id", "epoch", "lease_secret"})
-_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms", "start_next"})
+_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms", "start_next", "may_wait"})
 _NAMED: Final = frozenset({"task_id", "attempt_id", "epoch"})
 _RECEIPT: Final = _NAMED | {"operation", "disposition", "task_state", "task_version", "recorded_at"}
 _RECEIPT_EXTRA: Final = frozenset({"lease_until", "decision", "next_available_at"})
@@ -195,7 +195,8 @@ class Finish:
 
     FAILED, UNKNOWN and CANCELLED need an error code; SUCCEEDED must not have one. Only FAILED can be `retryable`.
     Only a retryable report can have `retry_after_ms`: the next attempt waits at least so long. With `start_next`, the
-    answer can have another task that is already started; see `next_task`.
+    answer can have another task that is already started; see `next_task`. With `may_wait`, nobody waits for the
+    report's event, so a node can deliver it with the next group.
     """
 
     attempt: Attempt
@@ -205,6 +206,7 @@ class Finish:
     retryable: bool = False
     retry_after_ms: int | None = None
     start_next: bool = False
+    may_wait: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -219,6 +221,7 @@ class Finish:
             retryable=_retryable(outcome, members, path),
             retry_after_ms=_retry_after_ms(members, path),
             start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
+            may_wait=read_flag(members.get("may_wait", False), f"{path}.may_wait"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -234,6 +237,8 @@ class Finish:
             body["retry_after_ms"] = self.retry_after_ms
         if self.start_next:
             body["start_next"] = True
+        if self.may_wait:
+            body["may_wait"] = True
         return body
 
 

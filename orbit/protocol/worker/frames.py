@@ -8,6 +8,8 @@
 | task.start      | client    | `Attempt`                     | ack: `CommandResult`      |
 | task.renew      | client    | `Attempt`                     | ack: `CommandResult`      |
 | task.finish     | client    | `Finish`                      | ack: `CommandResult`      |
+| task.submit     | client    | `Submit`                      | ack: `Submitted`          |
+| task.recall     | client    | `Recall`                      | ack: `Submitted`          |
 | task.assign     | server    | `Assignment`                  | nothing                   |
 | task.cancel     | server    | `Cancellation`                | nothing                   |
 
@@ -30,6 +32,7 @@ from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabular
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
 from orbit.protocol.worker.next_task import ResultWithNext
+from orbit.protocol.worker.submission import Recall, Submit, Submitted
 
 SUBPROTOCOL: Final = "pulse.worker.v1"
 PATH: Final = "/v1/workers"
@@ -37,6 +40,8 @@ CAPACITY_MAX: Final = 1_000
 CAPABILITIES_MAX: Final = 1_000
 CAPABILITIES_MAX_OF_OLDER_NODES: Final = 64
 PID_MAX: Final = 2**32 - 1
+
+_FEATURES: Final = ("retry_after", "start_next", "groups", "description", "may_wait", "submit")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -135,8 +140,8 @@ class Welcome:
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
     first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
-    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` says the same of that member, and
-    `groups` and `description` of those of `Capacity`.
+    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` and `may_wait` say the same of those
+    members, `groups` and `description` of those of `Capacity`, and `submit` of task.submit and task.recall.
     """
 
     instance_id: str
@@ -151,6 +156,8 @@ class Welcome:
     start_next: bool = False
     groups: bool = False
     description: bool = False
+    may_wait: bool = False
+    submit: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -158,8 +165,7 @@ class Welcome:
         required = frozenset(
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
-        optional = frozenset({"sequence", "retry_after", "start_next", "groups", "description"})
-        members = read_object(body, path, required, optional, lenient=lenient)
+        members = read_object(body, path, required, frozenset({"sequence", *_FEATURES}), lenient=lenient)
         sequence = members.get("sequence")
         return cls(
             instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
@@ -170,10 +176,7 @@ class Welcome:
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             drain=read_flag(members["drain"], f"{path}.drain"),
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
-            retry_after=read_flag(members.get("retry_after", False), f"{path}.retry_after"),
-            start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
-            groups=read_flag(members.get("groups", False), f"{path}.groups"),
-            description=read_flag(members.get("description", False), f"{path}.description"),
+            **{name: read_flag(members.get(name, False), f"{path}.{name}") for name in _FEATURES},
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -189,15 +192,7 @@ class Welcome:
         }
         if self.sequence is not None:
             body["sequence"] = str(self.sequence)
-        if self.retry_after:
-            body["retry_after"] = True
-        if self.start_next:
-            body["start_next"] = True
-        if self.groups:
-            body["groups"] = True
-        if self.description:
-            body["description"] = True
-        return body
+        return body | {name: True for name in _FEATURES if getattr(self, name)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -350,6 +345,18 @@ def _check_finish(finish: Finish, result: CommandResult | ResultWithNext) -> Non
     _check_result(Operation.FINISH, finish.attempt, result)
 
 
+def _check_submitted(_: Submit, submitted: Submitted) -> None:
+    if submitted.task_id is None:
+        raise InvalidValue("body.task_id", "is required")
+    if submitted.next is not None and submitted.next.task.task_id != submitted.task_id:
+        raise InvalidValue("body.next.task.task_id", "must be the id of the submitted task")
+
+
+def _check_recalled(_: Recall, submitted: Submitted) -> None:
+    if submitted.task_id is not None:
+        raise InvalidValue("body.task_id", "is only allowed in the answer to task.submit")
+
+
 def _check_assignment(hello: Hello, assignment: Assignment) -> None:
     task = assignment.task
     if task.queue_id != hello.queue_id:
@@ -380,6 +387,8 @@ VOCABULARY: Final = Vocabulary(
         "task.start": Request(Attempt, _RESULT, _check_start),
         "task.renew": Request(Attempt, _RESULT, _check_renewal),
         "task.finish": Request(Finish, _RESULT, _check_finish),
+        "task.submit": Request(Submit, Submitted, _check_submitted),
+        "task.recall": Request(Recall, Submitted, _check_recalled),
     },
     pushes={
         "task.assign": Pushed(Assignment, _check_assignment),

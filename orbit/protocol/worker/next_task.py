@@ -1,4 +1,4 @@
-"""The answer to a report with `start_next`, if the same transaction has assigned and started another task."""
+"""A task that was assigned and started in the transaction of a report with `start_next`, or in that of task.submit."""
 
 from __future__ import annotations
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
@@ -24,6 +24,7 @@ from orbit.sdk.runner.pipeline import CancelTask, Pipeline
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.server import ForkServer
 from orbit.sdk.runner.rules import room
+from orbit.sdk.runner.submissions import Submissions
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.worker.lease import StartedTask
@@ -80,6 +81,7 @@ class Attempts:
         self.changes = Changes()
         self._link: Link | None = None
         self._pipeline: Pipeline | None = None
+        self.submissions: Submissions | None = None
         self._places = Places(concurrency, self.changes)
         self._slots: Threads | Children = (
             Threads(concurrency, self.changes.notify)
@@ -104,8 +106,11 @@ class Attempts:
             self._tally,
             self._limits,
             cancel_task=cancel_task,
-            take_started=self._take_started,
+            take_started=self._take_next,
             gate=gate,
+        )
+        self.submissions = Submissions(
+            link, wants_task=lambda: self.free > 0, take_started=self._take_started, ended=self._note_end
         )
 
     @property
@@ -134,6 +139,15 @@ class Attempts:
             reporting=sum(live.judged and not live.settled for live in held),
         )
 
+    @property
+    def free(self) -> int:
+        """How many more tasks could start now. Safe in any thread."""
+        return 0 if self.draining else max(0, self._slots.room - len(self._tasks) - len(self._submitting))
+
+    @property
+    def _submitting(self) -> Collection[asyncio.Task[None]]:
+        return () if self.submissions is None else self.submissions.tasks
+
     def stalled(self) -> str | None:
         """Return why no task can run until the worker is restarted, or None. Safe in any thread."""
         if isinstance(self._slots, Children) and self._slots.all_refused:
@@ -152,17 +166,17 @@ class Attempts:
     @property
     def over(self) -> bool:
         """Whether there are no more attempts."""
-        return not self._tasks
+        return not (self._tasks or self._submitting)
 
     @property
     def settled(self) -> bool:
         """Whether the platform needs no more messages. Late handlers may still be running."""
-        return all(live.settled for live in self._tasks.values())
+        return not self._submitting and all(live.settled for live in self._tasks.values())
 
     def has_leases(self) -> bool:
         """Whether an attempt still has its lease. A handler that has ended needs it too, so that its report counts."""
         now = lease_clock.now()
-        return any(not live.over and now < live.deadline for live in self.known())
+        return bool(self._submitting) or any(not live.over and now < live.deadline for live in self.known())
 
     def known(self) -> list[Live]:
         """The attempts that a new connection must resume."""
@@ -185,9 +199,12 @@ class Attempts:
         start_by = local_deadline(received_at, lease.lease_until, lease.server_time, self._limits.local_margin_s)
         self._run(self._execution(assignment, start_by))
 
-    def _take_started(self, started: StartedTask, asked_at: float) -> None:
+    def _take_next(self, started: StartedTask, asked_at: float) -> None:
         """Accept an attempt that takes the place of the one whose report has started it."""
         self.has_backlog = True
+        self._take_started(started, asked_at)
+
+    def _take_started(self, started: StartedTask, asked_at: float) -> None:
         self._tally.count(assigned=1)
         execution = self._execution(started, started.start.lease.ends_at() or asked_at)
         self._run(replace(execution, started=started.start, start_asked_at=asked_at))
@@ -241,7 +258,7 @@ class Attempts:
         """Cancel the remaining attempts. The platform notices when their leases end. Do not wait for late handlers."""
         self.drain()
         self.stop()
-        tasks = list(self._tasks)
+        tasks = [*self._tasks, *self._submitting]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -268,6 +285,9 @@ class Attempts:
             self.has_backlog = False
         if not live.running:
             del self._live[live.identity]
+        self._note_end(task)
+
+    def _note_end(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fail(error)
         self.changes.notify()

@@ -24,3 +24,6 @@ class Gate(Protocol):
 
     def ended(self, call: AnyCall) -> Word | None:
         """Note that the attempt is about to be reported, and return the outcome that counts."""
+
+    def may_wait(self, task: AssignedTask, result: str | None) -> bool:
+        """Whether nobody waits for this success, so that Orbit can deliver it with the next group."""

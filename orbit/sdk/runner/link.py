@@ -130,6 +130,11 @@ class Link:
         self._commands = asyncio.Semaphore(others - renewals)
 
     @property
+    def is_open(self) -> bool:
+        """Whether an operation would be sent now."""
+        return self._open is not None
+
+    @property
     def drained(self) -> bool:
         """Whether the platform has confirmed the drain on this connection, or has never had a reason to send a task."""
         return not self._offered or (self._announced is not None and self._announced[1])

@@ -157,7 +157,7 @@ class Execution:
     finish_id: str
     stage: Stage = Stage.RESERVED
     started: WorkerResult | None = None
-    """The answer to the start, if the report of the task before has asked for it."""
+    """The answer to the start, if the report of the task before, or the task's submission, has asked for it."""
     start_asked_at: float = 0.0
     """When the request began that the platform answered with the start. The first lease counts from then."""
     deadline: float | None = None

@@ -83,7 +83,7 @@ class Pipeline:
     ) -> None:
         """`take_started` gets a task that a report has started, and the time at which that was sent."""
         self._reporter = Reporter(
-            link, tally, wants_next=lambda: not (places.draining or places.closed), take_started=take_started
+            link, tally, wants_next=lambda: not (places.draining or places.closed), take_started=take_started, gate=gate
         )
         self._gate = gate
         self._cancel_task = cancel_task

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from orbit.protocol.json.values import new_id
-from orbit.protocol.worker.attempt import Disposition, Finish
+from orbit.protocol.worker.attempt import Disposition, Finish, Outcome
 from orbit.runtime import lease_clock
 from orbit.sdk.runner.counts import Tally
+from orbit.sdk.runner.gate import Gate
 from orbit.sdk.runner.link import Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import Code, Report, judge, unknown
@@ -35,9 +36,11 @@ class Reporter:
         *,
         wants_next: Callable[[], bool],
         take_started: Callable[[StartedTask, float], None],
+        gate: Gate | None = None,
     ) -> None:
         """While `wants_next`, a report asks to start another task, which `take_started` gets."""
         self._link = link
+        self._gate = gate
         self._tally = tally
         self._wants_next = wants_next
         self._take_started = take_started
@@ -72,6 +75,7 @@ class Reporter:
             retry_after_ms=report.retry_after_ms,
             # A handler without an outcome still has its place.
             start_next=not execution.unheard and self._wants_next(),
+            may_wait=self._may_wait(execution, report),
         )
 
         async def send(connection: WorkerConnection) -> WorkerResult:
@@ -82,6 +86,11 @@ class Reporter:
             return answer
 
         return await self._link.ask(Asked.FINISH, send, give_up=lambda _: False)
+
+    def _may_wait(self, execution: Execution, report: Report) -> bool:
+        if self._gate is None or report.outcome is not Outcome.SUCCEEDED:
+            return False
+        return self._gate.may_wait(execution.task, report.result)
 
     async def linger(self, execution: Execution) -> Execution:
         """Wait for a handler that continues after its attempt was reported. Report its outcome as evidence."""

@@ -9,7 +9,10 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from orbit.protocol.http.tasks import to_json
 from orbit.protocol.limits import Limits
+from orbit.protocol.worker.frames import Capability
+from orbit.protocol.worker.submission import Submit
 from orbit.runtime import lease_clock
 from orbit.runtime.records import enable_loggers
 from orbit.sdk.errors import InvalidConfiguration
@@ -31,7 +34,10 @@ from orbit.sdk.worker.connection import WorkerConnection, new_worker_registratio
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from concurrent.futures import Future
 
+    from orbit.protocol.http.tasks import SubmitTask
+    from orbit.protocol.trace import TraceContext
     from orbit.sdk.client import OrbitClient
     from orbit.sdk.runner.registry import Registry
 
@@ -65,6 +71,22 @@ class Worker:
     @property
     def has_backlog(self) -> bool:
         return self._attempts is not None and self._attempts.has_backlog
+
+    @property
+    def free(self) -> int:
+        """How many more tasks could start now. Safe in any thread."""
+        return 0 if self._attempts is None else self._attempts.free
+
+    def offer(self, key: str, task: SubmitTask, trace: TraceContext | None) -> Future[str | None] | None:
+        """Call `Submissions.offer`, unless this worker could not start the task at once anyway. Safe in any thread."""
+        kind = Capability(
+            handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version
+        )
+        is_served = kind in self._registry.handlers and self._registry.wanted(kind)
+        must_wait = task.delay_ms or task.not_before or task.concurrency_key
+        if must_wait or not is_served or self._attempts is None or self._attempts.submissions is None:
+            return None
+        return self._attempts.submissions.offer(Submit(operation_key=key, task=to_json(task).decode(), trace=trace))
 
     @property
     def ended(self) -> bool:

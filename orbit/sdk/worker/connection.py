@@ -32,12 +32,13 @@ from orbit.protocol.worker.frames import (
     Hello,
     Welcome,
 )
+from orbit.protocol.worker.submission import Recall, Submit, Submitted
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerError, WorkerProtocolError, WorkerTimeout
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
 from orbit.sdk.worker.errors import lost, worker_error
-from orbit.sdk.worker.lease import WorkerLease, WorkerResult, confirmed, confirmed_result
+from orbit.sdk.worker.lease import StartedTask, WorkerLease, WorkerResult, confirmed, confirmed_result, confirmed_start
 from orbit.sdk.worker.unread import Unread
 
 WorkerRegistration: TypeAlias = Hello
@@ -245,10 +246,12 @@ class WorkerConnection:
         text. Otherwise, this raises InvalidRequest, and nothing is sent.
 
         `report.retry_after_ms` is left out if the node is too old to know it, with one warning for each connection. It
-        is still the same report, so it can be repeated at any node. `report.start_next` is left out in the same way.
+        is still the same report, so it can be repeated at any node. So are `start_next` and `may_wait`, silently.
         """
         if report.start_next and not self.welcome.start_next:
             report = replace(report, start_next=False)
+        if report.may_wait and not self.welcome.may_wait:
+            report = replace(report, may_wait=False)
         if report.retry_after_ms is not None and not self.welcome.retry_after:
             report = replace(report, retry_after_ms=None)
             if not self._warned_of_floor:
@@ -263,6 +266,18 @@ class WorkerConnection:
         called_at = lease_clock.now()
         lease = await self._ask("worker.resume", attempt, message_id)
         return confirmed(lease, called_at, self._limits.local_margin_s)
+
+    async def submit(self, message_id: str, submit: Submit) -> tuple[str | None, StartedTask | None]:
+        """Return a new task's id, and the task if it was started. Needs `welcome.submit`. Only for the SDK itself."""
+        called_at = lease_clock.now()
+        answer: Submitted = await self._ask("task.submit", submit, message_id)
+        return answer.task_id, confirmed_start(answer.next, called_at, self._limits.local_margin_s)
+
+    async def recall(self, message_id: str, submit_id: str) -> StartedTask | None:
+        """Return the task that a `submit` without an answer has started. Only for the SDK itself."""
+        called_at = lease_clock.now()
+        answer: Submitted = await self._ask("task.recall", Recall(message_id=submit_id), message_id)
+        return confirmed_start(answer.next, called_at, self._limits.local_margin_s)
 
     async def _command(self, name: str, body: Body, message_id: str) -> WorkerResult:
         called_at = lease_clock.now()

@@ -12,7 +12,7 @@ from typing import Final
 from orbit.protocol.session.grant import local_deadline
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt, AttemptState, CommandResult, Disposition, Lease, Receipt
-from orbit.protocol.worker.next_task import ResultWithNext
+from orbit.protocol.worker.next_task import NextTask, ResultWithNext
 from orbit.runtime import lease_clock
 
 _SHARED: Final = tuple(one.name for one in fields(Lease))
@@ -84,8 +84,7 @@ def confirmed_result(result: CommandResult | ResultWithNext, called_at: float, m
     """Return the answer to a command, with the deadline of its lease. See `confirmed`."""
     started = None
     if isinstance(result, ResultWithNext):
-        start = confirmed_result(result.next.start, called_at, margin_s)
-        started = StartedTask(task=result.next.task, attempt=result.next.attempt, start=start)
+        started = confirmed_start(result.next, called_at, margin_s)
         result = result.result
     return WorkerResult(
         disposition=result.disposition,
@@ -93,3 +92,11 @@ def confirmed_result(result: CommandResult | ResultWithNext, called_at: float, m
         lease=confirmed(result.lease, called_at, margin_s),
         next=started,
     )
+
+
+def confirmed_start(started: NextTask | None, called_at: float, margin_s: float) -> StartedTask | None:
+    """Return the task that a request has started, if any, with the deadline of its lease. See `confirmed`."""
+    if started is None:
+        return None
+    start = confirmed_result(started.start, called_at, margin_s)
+    return StartedTask(task=started.task, attempt=started.attempt, start=start)

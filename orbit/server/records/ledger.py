@@ -315,11 +315,11 @@ class Ledger:
         self._tell(row, self.now, change, task.event_id)
         return row
 
-    async def write(self, task: TaskRow, change: Change) -> TaskRow:
+    async def write(self, task: TaskRow, change: Change, *, may_wait: bool = False) -> TaskRow:
         """Write the next version of a task, and return its new row.
 
         `task` must be a locked row with at least the columns in `NEEDED`, for example from `lock_task`, or the row of a
-        task that this ledger has created or changed.
+        task that this ledger has created or changed. With `may_wait`, nobody waits for the change's event.
         """
         at = self.at(task)
         changed: TaskRow = {
@@ -348,7 +348,7 @@ class Ledger:
             self.batch.add(_UPDATE_TASKS, self._unwritten[task["task_id"]])
         row = task | changed
         row["effect_uncertain"] = bool(row["effect_uncertain"])
-        self._tell(row, at, change, new_id())
+        self._tell(row, at, change, new_id(), may_wait=may_wait)
         return row
 
     async def store_intent(self, task: TaskRow) -> TaskRow:
@@ -362,7 +362,7 @@ class Ledger:
             raise RuntimeError("a task's row was written without a lock")
         return task | {"cancel_requested_at": at}
 
-    def _tell(self, task: TaskRow, at: datetime, change: Change, event_id: str) -> None:
+    def _tell(self, task: TaskRow, at: datetime, change: Change, event_id: str, *, may_wait: bool = False) -> None:
         """Write the event of a change and its deliveries. `task` is the row after the change."""
         text = event.freeze(
             event_id=event_id,
@@ -394,9 +394,10 @@ class Ledger:
         )
         if change.state in OVER:
             self._woken.add(task_key(task["task_id"]))
-        for subscriber in self._subscribers:
-            if change.event_type.value not in subscriber.event_types:
-                continue
+        subscribers = [one for one in self._subscribers if change.event_type.value in one.event_types]
+        # A worker can only speak for the receiver of its own application. With several, it is not known which that is.
+        may_wait = may_wait and len(subscribers) == 1
+        for subscriber in subscribers:
             row = {
                 **_UNLEASED,
                 "delivery_id": new_id(),
@@ -409,5 +410,13 @@ class Ledger:
             if self._offer is not None:
                 self._offer(row, text, task["trace_context"])
             self.batch.add(_INSERT_DELIVERIES, row)
-            if row["state"] == DeliveryState.PENDING:
-                self._woken.add(subscription_key(subscriber.subscription_id))
+            key, is_leased = subscription_key(subscriber.subscription_id), row["state"] == DeliveryState.LEASED
+            if may_wait:
+                self._throttle(key, is_leased=is_leased)
+            elif not is_leased:
+                self._woken.add(key)
+
+    def _throttle(self, key: str, *, is_leased: bool) -> None:
+        """Let a delivery go with its subscription's next group. One that is already leased begins the wait for that."""
+        throttle = self._wake.throttle
+        self._tx.when_over(lambda _: throttle.hold(key) if is_leased else throttle.request(key))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from sqlalchemy import Select, and_, bindparam, case, func, literal_column, select, union_all
+from sqlalchemy import Integer, Select, and_, bindparam, case, func, literal_column, select, union_all
 
 from orbit.mysql.statement import compile_statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
@@ -36,6 +36,7 @@ _NOTHING: Final[Any] = literal_column("''")
 _NONE: Final[Any] = literal_column("0")
 _FIRST: Final[Any] = bindparam("first_lock")
 _SECOND: Final[Any] = bindparam("second_lock")
+_OLD_ENOUGH: Final = func.timestampadd(literal_column("MICROSECOND"), -bindparam("age_us", type_=Integer), NOW)
 
 
 def _mine(lock: Any) -> Any:
@@ -72,7 +73,7 @@ def _over(table: Any, index: str, state: str, until: Any) -> Select[Any]:
 
 def _pending(phase: Phase) -> Select[Any]:
     first = (
-        select(deliveries.c.delivery_no)
+        select(deliveries.c.delivery_no, deliveries.c.created_at)
         .prefix_with(no_skip_scan(deliveries))
         .with_hint(deliveries, "FORCE INDEX (ix_deliveries_phase)", "mysql")
         .where(
@@ -88,7 +89,9 @@ def _pending(phase: Phase) -> Select[Any]:
         select(_word(SUBSCRIPTION), subscriptions.c.subscription_id, first.c.delivery_no)
         .join_from(subscriptions, first, literal_column("TRUE"))
         .where(
-            subscriptions.c.subscription_id.in_(bindparam("subscription_ids", expanding=True)), subscriptions.c.enabled
+            subscriptions.c.subscription_id.in_(bindparam("subscription_ids", expanding=True)),
+            subscriptions.c.enabled,
+            *([first.c.created_at <= _OLD_ENOUGH] if phase is Phase.UNTRIED else []),
         )
     )
 
@@ -144,7 +147,7 @@ NEWS: Final = compile_statement(
 - DELIVERY if a delivery's lease or delay is over or nearly over. The mark is the time until then, in microseconds.
 - SCHEDULE if a schedule is due or nearly due. The mark is its time.
 - SUBSCRIPTION for each of these subscriptions that has pending deliveries, at most three rows. The mark is the number
-  of the first one.
+  of the first one. New deliveries only count if the first is `age_us` old.
 - QUEUE for each of these queues that is not paused and has a task that is due or nearly due, or TASKS waiting tasks,
   which may hide one. The mark is a checksum of the due ones among the first TASKS.
 - INSTANCE for each of these worker instances whose newest session is on another node.

@@ -14,6 +14,7 @@ from orbit.protocol.json.values import Secret
 from orbit.protocol.trace import TraceContext
 from orbit.server.records import deliveries as sql
 from orbit.server.records.ledger import Ledger
+from orbit.server.wake import subscription_key
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Answer, Asked, Transaction
@@ -21,14 +22,21 @@ if TYPE_CHECKING:
 
 
 async def open_ledger(
-    platform: Platform, tx: Transaction, queue_id: str, then: Sequence[Asked], *, offer: bool = True
+    platform: Platform,
+    tx: Transaction,
+    queue_id: str,
+    then: Sequence[Asked],
+    *,
+    offer: bool = True,
+    may_wait: bool = False,
 ) -> tuple[Ledger, list[Answer]]:
     """Like `Ledger.open_with`. The consumer that has waited longest gets its first delivery, if its window allows it.
 
-    Consumers wait under the id of their queue, and are known by the ids of their subscription and their own.
+    Consumers wait under the id of their queue, and are known by the ids of their subscription and their own. An
+    event that `may_wait` is only offered after a silence, and otherwise goes with the next group.
     """
     waiter = platform.handoff.first(queue_id) if offer else None
-    if waiter is None:
+    if waiter is None or (may_wait and platform.wake.throttle.holds(subscription_key(waiter.who[0]))):
         return await Ledger.open_with(tx, platform.wake, queue_id, then=then)
     subscription_id, consumer_id = waiter.who
     subscription = {"subscription_id": subscription_id}

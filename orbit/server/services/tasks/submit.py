@@ -15,7 +15,7 @@ from orbit.protocol.json.values import new_ids
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services.access import Caller, check_queue
 from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
-from orbit.server.services.workers import claim_step
+from orbit.server.services.workers import claim_step, new_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.protocol.trace import TraceContext
     from orbit.server.platform import Platform
+    from orbit.server.services.workers.new_tasks import Asker
 
 HALF: Final = 64
 """From twice as many tasks on, one request is committed in two halves. The database writes one of them while this
@@ -49,15 +50,17 @@ def check(request: SubmitTask, payload: Value, limits: Limits, trace: TraceConte
     return Submission(request, submission.digest(request, payload), trace)
 
 
-async def submit(platform: Platform, caller: Caller, operation_key: str, asked: Submission) -> TaskRow | str:
+async def submit(
+    platform: Platform, caller: Caller, operation_key: str, asked: Submission, asker: Asker | None = None
+) -> TaskRow | str:
     """Create a task and return its row. If this key created one before, return the id of that task instead.
 
     The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, IDEMPOTENCY_CONFLICT)
     or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the same key
-    finds out the outcome.
+    finds out the outcome. If a worker is the `asker`, a task that this creates may also be started for it.
     """
     await check_queue(platform.pool, caller, asked.request.queue_id, platform.limits)
-    new = _New.of(caller, operation_key, asked, *new_ids(2))
+    new = _New.of(caller, operation_key, asked, *new_ids(2), asker=asker)
     if (refusal := submission.refusal_if_new(asked.request)) is not None:
         stored = await platform.pool.read(
             lambda tx: repeated(tx, new.operation), budget_s=platform.limits.transaction_s
@@ -119,9 +122,19 @@ class _New:
 
     operation: Operation
     task: NewTask
+    asker: Asker | None = None
 
     @classmethod
-    def of(cls, caller: Caller, operation_key: str, asked: Submission, task_id: str, event_id: str) -> _New:
+    def of(
+        cls,
+        caller: Caller,
+        operation_key: str,
+        asked: Submission,
+        task_id: str,
+        event_id: str,
+        *,
+        asker: Asker | None = None,
+    ) -> _New:
         task = NewTask(
             task_id=task_id,
             event_id=event_id,
@@ -138,7 +151,7 @@ class _New:
             content_sha256=asked.content_sha256,
             resource_id=task.task_id,
         )
-        return cls(operation, task)
+        return cls(operation, task, asker)
 
 
 def _result(new: _New, verdict: TaskRow | Exception) -> TaskRow | str | Exception:
@@ -231,30 +244,32 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
     """Write several tasks of one application and queue in one transaction."""
     queue_id, platform = scope[0], group[0].platform
     everything = [one for command in group for one in command.new]
+    for asker in filter(None, (one.asker for one in everything)):
+        asker.started = None  # an earlier try was rolled back
     seen = await find(tx, [one.operation for one in everything])
-    new = [one.operation for one, known in zip(everything, seen, strict=True) if known is None]
-    rows: list[TaskRow | Seen] = [known for known in seen if known is not None]
+    new = [one for one, known in zip(everything, seen, strict=True) if known is None]
+    created: list[TaskRow] = []
     if new:
-        # If several tasks arrive at once, their workers can claim them together.
-        waiter = claim_step.waiter_for(platform, everything[0].task.request) if len(everything) == 1 else None
+        waiter = new_tasks.waiter_for(platform, [(one.task.request, one.asker) for one in new])
         inquiry = claim_step.Inquiry(platform, [] if waiter is None else [waiter.who], 1)
         try:
             ledger, answers = await Ledger.open_with(
-                tx, platform.wake, queue_id, before=[receipts(new)], then=inquiry.questions
+                tx, platform.wake, queue_id, before=[receipts([one.operation for one in new])], then=inquiry.questions
             )
         except DuplicateKey:
             raise Seen from None
         for command in group:
             if command.dated is not None:
                 command.dated.set()
-        rows = [known or await ledger.create(one.task) for one, known in zip(everything, seen, strict=True)]
-        claim_step.announce(platform, tx, queue_id, [row for row in rows if not isinstance(row, Seen)])
-        first = rows[0]
-        # The caller gets the task as it was accepted, also if it is assigned at once.
-        if waiter is not None and not isinstance(first, Seen):
-            claims = await inquiry.eligible(tx, answers[1:])
-            await claim_step.hand_off(platform, tx, ledger, waiter, claims, task=first)
-        else:
+        # The caller gets a task as it was accepted, also if it is assigned at once.
+        created = [await ledger.create(one.task) for one in new]
+        claim_step.announce(platform, tx, queue_id, created)
+        if waiter is None:
             ledger.wake_queue()
-    found = iter(rows)
+        else:
+            claims = await inquiry.eligible(tx, answers[1:])
+            tasks = [(row, one.asker) for row, one in zip(created, new, strict=True)]
+            await new_tasks.hand_off(platform, tx, ledger, waiter, claims, tasks=tasks)
+    rows = iter(created)
+    found = iter([known or next(rows) for known in seen])
     return [list(islice(found, len(command.new))) for command in group]

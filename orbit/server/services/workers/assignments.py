@@ -39,6 +39,7 @@ class Next(StrEnum):
 class Claimed:
     """The result of a claim.
 
+    - `started`: the leases of new attempts that the worker gets in the answer to its own submission.
     - `full`: the worker had no room for tasks.
     - `unconfirmed`: there may be new attempts that are not in `assignments`.
     """
@@ -47,6 +48,7 @@ class Claimed:
     then: Next = Next.LATER
     full: bool = False
     unconfirmed: bool = False
+    started: Sequence[Lease] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,12 +8,10 @@ a claim that is alone waits for locks, so limits and concurrency keys need a tra
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
-
-from msgspec import UNSET
 
 from orbit.mysql.errors import Stage
 from orbit.protocol.json.values import new_id
@@ -28,12 +26,9 @@ from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Answer, Asked, Transaction
-    from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
-    from orbit.protocol.worker.frames import Capability
     from orbit.protocol.worker.next_task import NextTask
     from orbit.server.decide.backlog import Backlog, Kind, Shortlist
-    from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
     from orbit.server.services.workers.candidates import Candidates
@@ -143,7 +138,7 @@ async def _lease_and_start(
     reports, backlog = iter(claim.reports), claim.session.backlog
     for row, permit in permitted:
         leased = await lease(ledger, platform, claim.session, row, permit)
-        backlog.turns.served(backlog.groups[_kind(row)])
+        backlog.turns.served(backlog.groups[kind_in(row)])
         report_id = next(reports, None)
         if report_id and (started := await next_tasks.start(ledger, platform.limits, claim.session, leased, report_id)):
             claim.started[report_id] = started
@@ -152,45 +147,14 @@ async def _lease_and_start(
     return assigned
 
 
-def _kind(task: TaskRow) -> Kind:
+def kind_in(task: TaskRow) -> Kind:
+    """Return the capability that a task needs."""
     return task["handler"], task["handler_version"], task["payload_version"]
-
-
-def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
-    """Return what a worker waits for in `Platform.handoff`."""
-    return queue_id, work.handler, work.handler_version, work.payload_version
-
-
-def waiter_for(platform: Platform, task: SubmitTask) -> Waiter[Session, Assignment] | None:
-    """Choose the session for `hand_off`."""
-    return platform.handoff.first(kind_of(task.queue_id, task)) if task.concurrency_key is UNSET else None
-
-
-async def hand_off(
-    platform: Platform,
-    tx: Transaction,
-    ledger: Ledger,
-    waiter: Waiter[Session, Assignment],
-    claims: Sequence[Claim],
-    *,
-    task: TaskRow,
-) -> None:
-    """Assign a task that this transaction creates, if a claim would get it and no older one. Else notify the queue."""
-    next_one = any(
-        one.situation.room and not one.found.task_ids and _kind(task) not in one.found.paused for one in claims
-    )
-    in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
-    if next_one and in_time and waiter.available:
-        # The lease of a new task sends no statement, so the session is still available after it.
-        leased = await lease(ledger, platform, waiter.who, task, Permit())
-        waiter.take(tx, leased.assignment)
-    else:
-        ledger.wake_queue()
 
 
 def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> None:
     """Tell this node's shortlists about new tasks, which may overtake, when other transactions can see them."""
-    lines = {(_kind(row), row["priority"]) for row in rows if row["available_at"] <= row["created_at"]}
+    lines = {(kind_in(row), row["priority"]) for row in rows if row["available_at"] <= row["created_at"]}
 
     def tell(_: Stage) -> None:
         now = asyncio.get_running_loop().time()

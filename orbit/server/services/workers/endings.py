@@ -29,6 +29,7 @@ class Record:
     error_code: str | None = None
     result: str | None = field(default=None, repr=False)
     retryable: bool | None = None
+    may_wait: bool = False
 
 
 def row_of(found: tuple[Any, ...]) -> Row:
@@ -63,7 +64,7 @@ def change_attempt(ledger: Ledger, row: Row, changed: Mapping[str, Any]) -> None
 
 async def write(tx: Transaction, ledger: Ledger, row: Row, change: Change, record: Record) -> TaskRow:
     """Write the end of a locked attempt, and return the new row of its task."""
-    task = await ledger.write(row, change)
+    task = await ledger.write(row, change, may_wait=record.may_wait)
     ended = {
         "attempt_state": AttemptState.ENDED.value,
         "ended_at": task["updated_at"],

@@ -285,4 +285,6 @@ def _welcome(
         start_next=True,
         groups=True,
         description=True,
+        may_wait=True,
+        submit=True,
     )

@@ -1,7 +1,7 @@
 """Start a task in the transaction that ends the one before, so that a busy slot needs one transaction for each task.
 
 The start has the same event and receipt as one by task.start. The receipt's message id follows from that of the report,
-so a repeated report finds it.
+so a repeated report finds it. A worker's own submission starts its task in the same way (`new_tasks`).
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.instances import Session
 
 
-async def start(ledger: Ledger, limits: Limits, session: Session, leased: Leased, report_id: str) -> NextTask | None:
+async def start(ledger: Ledger, limits: Limits, session: Session, leased: Leased, message_id: str) -> NextTask | None:
     """Start an attempt that this transaction creates. None if it is too late for that; it then stays assigned."""
     assignment = leased.assignment
-    command = command_of(session.instance_id, Operation.START, _start_id(report_id), assignment.attempt)
+    command = command_of(session.instance_id, Operation.START, _start_id(message_id), assignment.attempt)
     row = leased.attempt_row | leased.task_row
     row |= {"attempt_state": AttemptState.LEASED.value, "now": row["updated_at"]}
     try:
@@ -40,9 +40,9 @@ async def start(ledger: Ledger, limits: Limits, session: Session, leased: Leased
     return NextTask(task=assignment.task, attempt=assignment.attempt, start=leases.result_of(receipt, row))
 
 
-async def started_by(tx: Transaction, session: Session, report_id: str) -> NextTask | None:
-    """Return the task that a report has started earlier, with its current lease. Lock the report's attempt first."""
-    found = await tx.fetch_one(sql.STARTED, {"instance_id": session.instance_id, "message_id": _start_id(report_id)})
+async def started_by(tx: Transaction, session: Session, message_id: str) -> NextTask | None:
+    """Return the task that a message has started earlier, with its current lease. Its transaction must be over."""
+    found = await tx.fetch_one(sql.STARTED, {"instance_id": session.instance_id, "message_id": _start_id(message_id)})
     if found is None:
         return None
     row = dict(zip(sql.STARTED_COLUMNS, found, strict=True))
@@ -51,6 +51,6 @@ async def started_by(tx: Transaction, session: Session, report_id: str) -> NextT
     return NextTask(task=assignment.task, attempt=assignment.attempt, start=start)
 
 
-def _start_id(report_id: str) -> str:
+def _start_id(message_id: str) -> str:
     """All nodes must agree on this, so it may never change."""
-    return hashlib.sha256(f"start after {report_id}".encode()).hexdigest()[:32]
+    return hashlib.sha256(f"start after {message_id}".encode()).hexdigest()[:32]

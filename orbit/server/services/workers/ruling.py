@@ -102,8 +102,11 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     searches = inquiry.questions
     locks = _locks(asked, several, one=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
-    ends = not several and bool(asked) and asked[0].report is not None
-    ledger, answers = await open_ledger(platform, tx, scope.queue_id, [*searches, *locks], offer=ends)
+    report = asked[0].report if asked and not several else None
+    offer, may_wait = report is not None, report is not None and report.may_wait
+    ledger, answers = await open_ledger(
+        platform, tx, scope.queue_id, [*searches, *locks], offer=offer, may_wait=may_wait
+    )
     rows = _rows(answers[len(searches) :])
     for row in rows.values():
         row["now"] = ledger.at(row)
@@ -335,6 +338,7 @@ async def _finish(tx: Transaction, ledger: Ledger, command: Command, row: Row, r
         error_code=report.error_code,
         result=report.result,
         retryable=report.retryable,
+        may_wait=report.may_wait,
     )
     task = await endings.write(tx, ledger, row, change, record)
     row |= task | {"attempt_state": AttemptState.ENDED.value, "task_state": task["state"]}

@@ -20,25 +20,28 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Finish
 from orbit.protocol.worker.frames import Capacity
 from orbit.protocol.worker.next_task import ResultWithNext
+from orbit.protocol.worker.submission import Recall, Submit, Submitted
 from orbit.runtime.logs import get_logger
 from orbit.server.handoff import Waiter
-from orbit.server.services.workers import assignments, attempts, claim, instances
+from orbit.server.services.workers import assignments, attempts, claim, instances, new_tasks
 from orbit.server.services.workers import situation as situations
 from orbit.server.services.workers.assignments import Claimed, Next
-from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.wake import Watch, instance_key, queue_key
 from orbit.server.web.sessions.notices import Notices
 from orbit.server.web.sessions.paced import Paced
 from orbit.server.web.sessions.service import turn
 from orbit.server.web.sessions.spliced import check_spliced
+from orbit.server.web.sessions.submissions import submit_own
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator
 
     from orbit.protocol.session.machine import Requested
+    from orbit.protocol.session.vocabulary import Body
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.attempt import Lease
     from orbit.protocol.worker.frames import Hello, Welcome
+    from orbit.protocol.worker.next_task import NextTask
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
     from orbit.server.services.workers.instances import Session
@@ -96,16 +99,20 @@ class Worker:
     async def greet(self, hello: Hello) -> Welcome:
         """Begin the session. Raises the errors of `instances.register`."""
         self._greeted, welcome = await instances.register(self._platform, self._caller, hello)
-        self._waiter: Waiter[Session, Assignment] = Waiter(self._greeted, self._may_get_more)
-        self._kinds = {kind_of(hello.queue_id, one) for one in hello.capabilities}
+        self._waiter: Waiter[Session, Claimed] = Waiter(self._greeted, self._may_get_more)
+        self._kinds = {new_tasks.kind_of(hello.queue_id, one) for one in hello.capabilities}
         _log.info("worker greeted", instance_id=hello.instance_id, revision=welcome.revision)
         return welcome
 
     def line(self, request: Requested) -> Hashable:
-        """There is one line for each attempt, and one for capacities."""
+        """There is one line for each attempt and each submission, and one for capacities."""
         match request.body:
             case Attempt(attempt_id=attempt_id) | Finish(attempt=Attempt(attempt_id=attempt_id)):
                 return attempt_id
+            case Submit():
+                return request.message_id
+            case Recall(message_id=message_id):
+                return message_id
         return ""
 
     async def serve(self, request: Requested, reply: Reply, begin_by: float) -> None:
@@ -134,6 +141,13 @@ class Worker:
                 await reply(await attempts.renew(self._platform, self._session, request.message_id, attempt))
             case "task.finish", Finish() as report:
                 await self._finish(request.message_id, report, reply)
+            case _, Submit() as submit:
+                asker = new_tasks.Asker(self._waiter, request.message_id)
+                answer = await submit_own(self._platform, self._caller, submit, asker)
+                await self._reply_with(answer.next, answer, Submitted(task_id=answer.task_id), reply)
+            case _, Recall(message_id=message_id):
+                started = await new_tasks.recall(self._platform, self._session, message_id)
+                await self._reply_with(started, Submitted(next=started), Submitted(), reply)
             case _:
                 raise TypeError("the vocabulary has a request that is not implemented")
 
@@ -153,15 +167,19 @@ class Worker:
             if isinstance(answer, ResultWithNext):
                 self._carry(answer.next.start.lease)
                 self._running_since[answer.next.attempt.attempt_id] = asyncio.get_running_loop().time()
-        if isinstance(answer, ResultWithNext):
+        await self._reply_with(answer.next if isinstance(answer, ResultWithNext) else None, answer, result, reply)
+
+    async def _reply_with(self, started: NextTask | None, answer: Body, without: Body, reply: Reply) -> None:
+        """Send an answer that may have a started task, or the one `without` it if that task cannot be sent."""
+        if started is not None:
             try:
-                await check_spliced(answer.next.task.payload, "body.next.task.payload", self._platform.limits)
+                await check_spliced(started.task.payload, "body.next.task.payload", self._platform.limits)
                 await reply(answer)
             except InvalidValue as error:  # as in `_send`
-                _log.error("task cannot be sent", task_id=answer.next.task.task_id, reason=str(error))
+                _log.error("task cannot be sent", task_id=started.task.task_id, reason=str(error))
             else:
                 return
-        await reply(result)
+        await reply(without)
 
     def _linger_s(self, attempt: Attempt) -> float:
         """In a backlog, a report waits for those of the other slots, for a share of the time that its task took."""
@@ -200,8 +218,8 @@ class Worker:
         limits, loop = self._platform.limits, asyncio.get_running_loop()
         begun = loop.time()
 
-        async def send(assignment: Assignment, confirmed: bool) -> None:
-            await self._hand_over(Claimed([assignment]) if confirmed else Claimed(unconfirmed=True))
+        async def send(claimed: Claimed, confirmed: bool) -> None:
+            await self._hand_over(claimed if confirmed else Claimed(unconfirmed=True))
 
         while True:
             # Other nodes can end and cancel what the worker has. The node's lookout only notices new tasks.
@@ -217,6 +235,8 @@ class Worker:
             self._carried = None
         elif self._carried is not None:
             self._carried = self._carried.after(claimed=[one.attempt.attempt_id for one in claimed.assignments])
+        for lease in claimed.started:
+            self._carry(lease)
         # Let the commands of the same group be answered first. Before that, the worker still has their attempts.
         await asyncio.sleep(0)
         for assignment in claimed.assignments:

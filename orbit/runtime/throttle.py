@@ -1,0 +1,45 @@
+"""Let work that nobody waits for go in groups, because a transaction costs about the same for one row as for many.
+
+The first piece after a silence goes at once. What follows within `GROUP_S` goes together when that time is over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+GROUP_S: Final = 0.5
+
+
+class Throttle:
+    """Calls `action` for a key at most once in `GROUP_S`, but after each `request`. Use it in one event loop."""
+
+    def __init__(self, action: Callable[[str], object]) -> None:
+        self._action = action
+        self._requested: dict[str, bool] = {}
+        """Has the keys that are held back now, and whether there has been a request meanwhile."""
+
+    def holds(self, key: str) -> bool:
+        """Whether a request would have to wait."""
+        return key in self._requested
+
+    def request(self, key: str) -> None:
+        """Have the action called, at once or with the next group."""
+        if self.holds(key):
+            self._requested[key] = True
+        else:
+            self.hold(key)
+            self._action(key)
+
+    def hold(self, key: str) -> None:
+        """Let the next requests wait, because the caller has just done the work by itself."""
+        if not self.holds(key):
+            self._requested[key] = False
+            asyncio.get_running_loop().call_later(GROUP_S, self._release, key)
+
+    def _release(self, key: str) -> None:
+        if self._requested.pop(key):
+            self.request(key)

@@ -1,0 +1,33 @@
+"""Answer a worker's task.submit as POST /v1/tasks would, but also start the task for that worker if it is next."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, cast
+
+from orbit.protocol.errors import ApiError, ErrorCode, InvalidJSON, InvalidValue
+from orbit.protocol.http.permissions import Permission
+from orbit.protocol.http.tasks import SubmitTask
+from orbit.protocol.worker.submission import Submitted
+from orbit.server.services.access import require
+from orbit.server.services.tasks import submit
+from orbit.server.services.workers import new_tasks
+from orbit.server.web.http import body
+
+if TYPE_CHECKING:
+    from orbit.protocol.worker.submission import Submit
+    from orbit.server.platform import Platform
+    from orbit.server.services.access import Caller
+
+
+async def submit_own(platform: Platform, caller: Caller, request: Submit, asker: new_tasks.Asker) -> Submitted:
+    """Raises ApiError, and the errors of `LanePool.run`. After a cancellation, `new_tasks.recall` finds the start."""
+    require(caller, Permission.TASKS_SUBMIT)
+    try:
+        task, document = await body.parse(request.task.encode(), SubmitTask, platform.limits)
+        checked = submit.check(task, cast("dict[str, Any]", document)["payload"], platform.limits, request.trace)
+        made = await submit.submit(platform, caller, request.operation_key, checked, asker)
+    except (InvalidJSON, InvalidValue) as error:
+        raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.task: {error}") from None
+    if isinstance(made, str):
+        return Submitted(task_id=made)
+    return Submitted(task_id=made["task_id"], next=asker.started)

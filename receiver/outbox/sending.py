@@ -1,0 +1,105 @@
+"""Submit rows of the outbox to Orbit: through the worker of this process if it can start them, and else by HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from orbit import tracing
+from orbit.protocol.errors import InvalidJSON
+from orbit.protocol.json.values import parse_time
+from orbit.protocol.trace import TraceContext
+from orbit.sdk import OrbitError
+from receiver.outbox.keys import DIGEST_LABEL, is_derived
+from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, SendResult, State, outcome_of
+from receiver.outbox.replayed import DJANGO_TASK
+from receiver.outbox.request import task_in
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from concurrent.futures import Future
+
+    from orbit.protocol.http.tasks import SubmitTask
+    from orbit.sdk import OrbitClient
+    from receiver.outbox.claims import Claimed
+
+    _Tasks = dict[Claimed, tuple[str, SubmitTask, TraceContext | None]]
+
+OFFER_S: Final = 1.0
+"""After so long, a task is also submitted by HTTP, because a task can block the worker's event loop."""
+
+
+class OwnWorker(Protocol):
+    """The worker of the relay's process, which has another thread."""
+
+    @property
+    def free(self) -> int:
+        """How many more tasks could start now."""
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether tasks wait for it."""
+
+    def offer(self, key: str, task: SubmitTask, trace: TraceContext | None) -> Future[str | None] | None:
+        """Submit a task and ask to start it. Without the task's id, it is not known to be submitted."""
+
+
+class Sender:
+    """`removed_until` asks up to when Orbit's retention has removed tasks."""
+
+    def __init__(self, client: OrbitClient, removed_until: Callable[[], Awaitable[str | None]]) -> None:
+        self._client = client
+        self._removed_until = removed_until
+        self._queue_id = client.credentials.queue_id
+
+    async def send(
+        self, rows: list[Claimed], worker: OwnWorker | None, *, ambiguous: bool
+    ) -> dict[Claimed, SendResult]:
+        """Return the outcome of each row. Safe to cancel: Orbit recognises the keys when they are sent again."""
+        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
+        rows = [row for row in rows if row not in outcomes]
+        try:
+            until = await self._removed_until() if any(row.old_since for row in rows) else None
+        except OrbitError as error:
+            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
+        tasks: _Tasks = {}
+        for row in rows:
+            if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
+                outcomes[row] = FORGOTTEN
+                continue
+            trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
+            try:
+                tasks[row] = row.key, task_in(row.request, self._queue_id), trace
+            except (InvalidJSON, msgspec.MsgspecError):
+                outcomes[row] = DAMAGED
+        # If some have to wait anyway, one request keeps their order, and all workers share them.
+        if worker is not None and 0 < len(tasks) <= worker.free:
+            outcomes |= await self._through(worker, tasks)
+        if rest := {row: task for row, task in tasks.items() if row not in outcomes}:
+            outcomes |= await self._by_http(rest)
+        return outcomes
+
+    async def _through(self, worker: OwnWorker, tasks: _Tasks) -> dict[Claimed, SendResult]:
+        """Return the outcomes of the tasks that were accepted."""
+        with tracing.submission(self._queue_id):
+            offers = {
+                row: asyncio.wrap_future(offer)
+                for row, (key, task, trace) in tasks.items()
+                if (offer := worker.offer(key, task, trace or tracing.current())) is not None
+            }
+            if offers:
+                await asyncio.wait(offers.values(), timeout=OFFER_S)
+        ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
+        return {row: SendResult(State.SUBMITTED, task_id=task_id) for row, task_id in ids.items() if task_id}
+
+    async def _by_http(self, tasks: _Tasks) -> dict[Claimed, SendResult]:
+        outcomes = {}
+        for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
+            digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
+            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key), digest=digest)
+            if digest is None and tasks[row][1].handler == DJANGO_TASK:  # Orbit has also compared the payload's times
+                outcomes[row] = outcomes[row]._replace(other_payload=False)
+        return outcomes
