@@ -25,13 +25,15 @@ if TYPE_CHECKING:
 
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
-GAP_S: Final = 0.02
+GAP_S: Final = 0.035
 """The next wait for a COMMIT begins so long after a poll, so that a busy server makes no relay spin."""
 UNDER_LOAD_S: Final = 0.25
 STANDBY_S: Final = 2 * GROUP_S
 """The pause while another relay leads. That one marks a row within half of this time."""
 ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
+
+_ASK_WORKER_S: Final = 0.02
 
 _listeners: Final[set[Callable[[], object]]] = set()
 
@@ -135,7 +137,7 @@ class Activity:
             left_s = begun + self._load.wait_s - time.monotonic()
             if left_s <= 0:
                 break
-            await asyncio.sleep(min(left_s, GAP_S))
+            await asyncio.sleep(min(left_s, _ASK_WORKER_S))
         self._load.note(time.monotonic(), loaded=loaded)
 
     def _gap_s(self, begun: float) -> float:
@@ -143,7 +145,9 @@ class Activity:
         if self._missed:
             return 0.0
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        return min(GAP_S if self._found_at else LONGEST_S, _quarter(begun - self._written_at))
+        gap_s = GAP_S if self._found_at else LONGEST_S
+        is_write_found = self._written_at < self._found_at
+        return gap_s if is_write_found else min(gap_s, _quarter(begun - self._written_at))
 
     def _pause_s(self, begun: float) -> float:
         if self._has_news:
