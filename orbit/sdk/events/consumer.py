@@ -20,6 +20,7 @@ from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX, Disposition, Verd
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
+from orbit.runtime.throttle import GROUP_S
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
 from orbit.sdk.events.book import Book, ConsumerCounts, Key, Lease, Report
@@ -35,6 +36,9 @@ REPORTS_IN_FLIGHT: Final = 4
 
 PATIENCE_S: Final = 0.05
 """How long ACKs wait for the answer to an earlier report, so that they go together. Usually it takes a few ms."""
+
+WINDOW_SHARE: Final = 1 / 16
+"""ACKs that wait for their group hold at most this share of the subscription's window, which others need too."""
 
 DEFECTS_MAX: Final = 30
 """How often a report is sent that the platform answers with INTERNAL. This takes about half a minute.
@@ -114,6 +118,8 @@ class EventConsumer:
             self._book, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )
         self._bound = False  # whether the subscription is known to belong to the configured queue
+        self._groups_acks = isinstance(handler, SetHandler)
+        self._ack_group = 1  # so many ACKs do not wait for more
         self._sessions = 0
         self._connected = False
         self._paused = False
@@ -236,6 +242,8 @@ class EventConsumer:
             subscription = await self._client.get_subscription(self._subscription_id)
             self._check_queue(subscription.queue_id)
             self._bound = True
+            if self._groups_acks:
+                self._ack_group = min(BATCH_MAX, int(subscription.window * WINDOW_SHARE))
         channel = await self._client.open_channel(event_frames.PATH, event_frames.SUBPROTOCOL)
         connection = EventConnection(channel, self._limits, self._take)
         try:
@@ -284,17 +292,27 @@ class EventConsumer:
             await self._changes.until(lambda: self._book.capacity != self._confirmed, beat)
 
     async def _keep_reporting(self, connection: EventConnection) -> None:
-        """Send a report at once if none is under way. Otherwise, the next ones form a batch."""
+        """Send a report at once if none is under way. Otherwise, the next ones form a batch.
+
+        Nobody waits for the ACKs of a `SetHandler`. So after one, the next go together `GROUP_S` later.
+        """
 
         def due() -> bool:
             least = BATCH_MAX if self._under_way else 1
             return self._book.has_batch(give_back=self._may_give_back(), least=least)
 
+        def is_urgent() -> bool:
+            return not (self._book.taking and self._book.has_only_acks(fewer_than=self._ack_group))
+
+        group_at = 0.0
         acks = SET_MAX if connection.sets else BATCH_MAX
         slots = asyncio.Semaphore(REPORTS_IN_FLIGHT)
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._changes.until(due)
+                if lease_clock.now() < group_at:
+                    await self._changes.until(is_urgent, group_at)
+                group_at = 0.0 if is_urgent() else lease_clock.now() + GROUP_S
                 await slots.acquire()
                 if batch := self._book.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())

@@ -3,7 +3,10 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+import pytest
+
 from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
+from orbit.sdk.events import consumer as consumers
 from orbit.sdk.events.handling import SetHandler
 from tests.support.database.admin import sql
 from tests.support.receiver.process import cancelled_task, deliveries, subscribe
@@ -76,3 +79,34 @@ async def test_large_results_come_as_frames_and_the_consumers_bytes_allow(node, 
         go_on.set()
         await consumer.until(lambda counts: counts.acknowledged == 15)
     assert sizes == [2] * 6 + [3]
+
+
+async def end_well(several, end):
+    end(several, None)
+
+
+async def test_acks_after_the_first_wait_for_their_group_but_not_in_a_drain(node, credentials, api, monkeypatch):
+    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    async with consuming(node, credentials, await subscribe(api), SetHandler(end_well, 500)) as consumer:
+        await cancelled_task(api)
+        await consumer.until(lambda counts: counts.acknowledged == 1)
+        for waiting in (1, 2, 3):
+            await cancelled_task(api)
+            await consumer.until(lambda counts: counts.pending == waiting)  # noqa: B023 - awaited at once
+    assert consumer.counts.acknowledged == 4
+
+
+async def test_a_group_of_acks_goes_when_its_time_is_over(node, credentials, api):
+    async with consuming(node, credentials, await subscribe(api), SetHandler(end_well, 500)) as consumer:
+        for count in (1, 2):
+            await cancelled_task(api)
+            await consumer.until(lambda counts: counts.acknowledged == count)  # noqa: B023 - awaited at once
+
+
+@pytest.mark.parametrize("window", [1, 32])
+async def test_waiting_acks_never_fill_a_small_window(node, credentials, api, monkeypatch, window):
+    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    async with consuming(node, credentials, await subscribe(api, window=window), SetHandler(end_well, 500)) as consumer:
+        for count in range(1, 6):
+            await cancelled_task(api)
+            await consumer.until(lambda counts: counts.acknowledged >= count - window // 32)  # noqa: B023
