@@ -221,13 +221,15 @@ screenshots: $(installed) ## Write the images in docs/images again, after a chan
 SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
-# ONLY names faults of one kind of run.
-HANDLER ?= $(if $(ONLY),orm,orm embedded flows separate-flows)
+BESIDE ?=
+# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers, which cannot run flows.
+HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(BESIDE),,flows separate-flows))
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes BESIDE=63de22ce
 	@for handler in $(HANDLER); do \
-	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler || exit; \
+	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler \
+	    $(if $(BESIDE),--beside $(BESIDE)) || exit; \
 	done
 
 SEQUENCES ?= 100

@@ -10,7 +10,7 @@ from tests.support.chaos.embedded.run import chaos
 from tests.support.chaos.schedule import FIRST_S
 
 ROWS = [("credit", 1), ("mail", 1), ("ship", 1)]
-RIGHT = Facts(placed={1}, effects=ROWS, calls=[(1, 4711)], reviewed={1}, cut_short={4711})
+RIGHT = Facts(placed={1}, effects=ROWS, counted=[1], calls=[(1, 4711)], reviewed={1}, cut_short={4711})
 
 
 @pytest.mark.long
@@ -26,6 +26,7 @@ async def test_whatever_fails_two_workers_with_their_own_nodes_write_each_row_on
     assert run.rolled_back
     assert run.killed
     assert run.unconfirmed
+    assert run.work["started_at_once"]
 
 
 @pytest.mark.parametrize(
@@ -34,6 +35,8 @@ async def test_whatever_fails_two_workers_with_their_own_nodes_write_each_row_on
         ({"effects": ROWS[1:]}, "no_row_missing"),
         ({"effects": [*ROWS, ("credit", 1)]}, "no_row_doubled"),
         ({"effects": [*ROWS, ("credit", 5)]}, "no_row_doubled"),
+        ({"counted": []}, "no_result_missing"),
+        ({"counted": [1, 1]}, "no_result_doubled"),
         ({"calls": [(1, 4711), (1, 4711)]}, "only_idempotent_tasks_run_again"),
         ({"cut_short": {4712}}, "a_task_is_only_lost_with_its_worker"),
         ({"calls": [], "cut_short": set()}, "a_task_is_only_lost_with_its_worker"),

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.chaos import hostages
+from tests.compat.releases import NEWEST
+from tests.support.chaos import hostages, submissions
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.run import chaos
 from tests.support.chaos.schedule import EVERY_S, FIRST_S
@@ -44,6 +45,19 @@ async def test_an_app_in_receiver_work_has_each_row_once_although_it_is_killed(t
     assert run.fired == len(run.planned) > 0
     assert run.history is not None
     assert run.history.final.bookings
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_a_workers_own_submissions_survive_every_fault_beside_the_newest_release(tmp_path: Path) -> None:
+    seconds = FIRST_S + submissions.EVERY_S * len(submissions.CATALOGUE)
+    run = await chaos(SEED, seconds, tmp_path, print, only="task.submit", handler="app", beside=NEWEST)
+
+    assert run.violations == {}
+    assert run.fired == len(run.planned)
+    assert {one.name for one in run.planned} == submissions.CATALOGUE.keys()
+    assert run.work["started_at_once"]
+    assert run.work["calls_old"]
 
 
 @pytest.mark.long

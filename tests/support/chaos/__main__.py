@@ -1,4 +1,4 @@
-"""`make chaos SEED=n SECONDS=s ONLY=text HANDLER=kind`: print what happened, and end with 1 if anything was wrong."""
+"""`make chaos SEED=n SECONDS=s ONLY=text HANDLER=kind BESIDE=release`: print what happened; end with 1 if wrong."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from tests.compat.releases import FIRST_EMBEDDED, since
 from tests.support.chaos.embedded.run import chaos as embedded_chaos
 from tests.support.chaos.flows.run import chaos as flows_chaos
 from tests.support.chaos.run import chaos
@@ -22,8 +23,11 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--seconds", type=float, required=True)
 @click.option("--only", default="", help="Only cause faults whose names have this text.")
 @click.option("--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows"]), default="orm")
-def main(seed: int, seconds: float, only: str, handler: str) -> None:
+@click.option("--beside", type=click.Choice(since(FIRST_EMBEDDED)), help="A node and a receiver have this release.")
+def main(seed: int, seconds: float, only: str, handler: str, beside: str | None) -> None:
     """Run the platform and the receivers with the faults of this seed."""
+    if beside and handler.endswith("flows"):
+        raise click.UsageError(f"HANDLER={handler} cannot have BESIDE: 0.6.0 lacks our result backend and `after`")
     # The workers and the application in this process log every fault.
     for name in ("orbit", "sqlalchemy"):
         logging.getLogger(name).addHandler(logging.NullHandler())
@@ -34,12 +38,12 @@ def main(seed: int, seconds: float, only: str, handler: str) -> None:
         print(f"{time.monotonic() - begun:6.1f} s  {text}", flush=True)
 
     if handler == "embedded":
-        run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only))
+        run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only, beside=beside))
     elif handler.endswith("flows"):
         # Half of the time, because there are two such runs.
         run = asyncio.run(flows_chaos(seed, seconds / 2, folder, say, only=only, separate=handler != "flows"))
     else:
-        run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler))
+        run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler, beside=beside))
     say("everything has come to rest")
     for name, said in run.violations.items():
         print(f"VIOLATED {name}:", *said[:20], sep="\n  ")

@@ -5,7 +5,7 @@ import random
 from pathlib import Path
 
 from receiver import App
-from tests.support.chaos.orders import HANDLERS, NOBODY, second_tasks
+from tests.support.chaos.orders import HANDLERS, NOBODY, QUIET, second_tasks
 from tests.support.chaos.shop import book
 from tests.support.chaos.work import CALLS_VARIABLE, Handlers
 
@@ -13,6 +13,7 @@ app = App(concurrency=8)
 _handlers = Handlers(random.Random(), Path(os.environ[CALLS_VARIABLE]))
 first = app.task(HANDLERS[0])(_handlers.in_loop)
 second = app.task(HANDLERS[1])(_handlers.in_thread)
+app.task(QUIET)(_handlers.in_loop)
 
 
 async def _book_and_chain(transaction, event):

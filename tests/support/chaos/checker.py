@@ -12,7 +12,7 @@ from itertools import pairwise
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from tests.support.chaos.orders import FIRST, SECOND, is_idempotent
+from tests.support.chaos.orders import FIRST, QUIET, SECOND, is_idempotent
 from tests.support.chaos.vices import OVERDUE, VICES, vice_of
 from toxiproxy import Point
 
@@ -96,7 +96,9 @@ def all_or_nothing(history: History) -> Iterator[str]:
                 event_of_view.result,
             ):
                 yield f"task {task_id}: the view is not that of its newest event"
-            elif min(view.applied_events, snapshot.effects.get(task_id, 0)) < applied[task_id]:
+            elif view.applied_events < applied[task_id] or (
+                event_of_view.handler != QUIET and snapshot.effects.get(task_id, 0) < applied[task_id]
+            ):
                 yield f"task {task_id}: an event of the inbox had no effect"
 
 
@@ -292,7 +294,8 @@ def violations(history: History) -> dict[str, list[str]]:
 def _bookings(history: History) -> Iterator[tuple[Counter[str], Counter[str]]]:
     for snapshot in history.snapshots:
         if snapshot.bookings is not None:
-            yield Counter(event.event_id for event in _applied(history, snapshot)), Counter(snapshot.bookings)
+            with_function = (event for event in _applied(history, snapshot) if event.handler != QUIET)
+            yield Counter(event.event_id for event in with_function), Counter(snapshot.bookings)
 
 
 def _applied(history: History, snapshot: Snapshot) -> Iterator[Event]:

@@ -4,6 +4,8 @@ ATTEMPTS = 4
 HANDLERS = ("chaos.async", "chaos.sync")
 NOBODY = "chaos.nobody"
 """A handler that no worker has. Its tasks are cancelled."""
+QUIET = "chaos.quiet"
+"""A handler whose results have no function, so that they can wait for their group. Its tasks belong to no order."""
 FIRST, SECOND = "order-", "ship-"
 HOSTAGE = "hostage-"
 """Begins the key of an idempotent task that belongs to a fault, not to an order."""

@@ -16,16 +16,17 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.protocol.http.tasks import Resolution, ResolveTask, TaskState
 from orbit.sdk import OrbitClient
-from tests.support.chaos import hostages, look, shop
+from tests.support.chaos import hostages, look, shop, submissions
 from tests.support.chaos.checker import ended_by_itself, violations
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.history import Children, History, Snapshot, connections_of
 from tests.support.chaos.locks import Families
-from tests.support.chaos.orders import NOBODY
+from tests.support.chaos.orders import NOBODY, QUIET
 from tests.support.chaos.schedule import Planned, plan
 from tests.support.chaos.vices import VICES, vice_of
 from tests.support.chaos.work import Handlers, account, attempt_of, calls_in, expected, persist, submit
-from tests.support.chaos.world import IMPATIENT, Server, World
+from tests.support.chaos.world import COMMANDS, IMPATIENT, Server, World
+from tests.support.database.admin import sql
 from tests.support.processes.waiting import until, wait_until
 from tests.support.sdk.runners import running
 from toxiproxy import UnfiredFault, UnrecognisedTraffic
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from typing import Never
 
+    from orbit.mysql.dsn import DSN
     from orbit.protocol.http.history import AttemptRecord
     from tests.support.chaos.faults import Cause
 
@@ -65,6 +67,8 @@ class Run:
     snapshots: list[Snapshot] = field(default_factory=list)
     violations: dict[str, list[str]] = field(default_factory=dict)
     history: History | None = None
+    work: dict[str, int] = field(default_factory=dict)
+    """See `count_work`."""
 
     @property
     def right(self) -> bool:
@@ -98,6 +102,7 @@ class Run:
             "calls": len(history.calls),
             "calls_cut_off": sum(call.said is None for call in history.calls),
             "ran_twice": len(wrong.get("only_idempotent_tasks_run_again", ())),
+            **self.work,
         }
         if history.children is not None:
             facts |= _facts_of_children(history, history.children)
@@ -127,9 +132,12 @@ async def chaos(
     least_tasks: int = 0,
     handler: str = "orm",
     server: Server | None = None,
+    beside: str | None = None,
 ) -> Run:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
     planned = plan(seed, seconds, [name for name in CATALOGUE if only in name])
+    if handler in COMMANDS:
+        planned += plan(seed, seconds, [name for name in submissions.CATALOGUE if only in name], submissions.EVERY_S)
     if handler == "processes":
         planned += plan(seed, seconds, [name for name in hostages.CATALOGUE if only in name], hostages.EVERY_S)
     if not planned:
@@ -138,7 +146,7 @@ async def chaos(
     say(f"seed {seed}, {len(run.planned)} faults planned:")
     for one in run.planned:
         say(f"  {one}")
-    world = World(folder, handler, server)
+    world = World(folder, handler, server, beside)
     families = Families(folder) if handler == "processes" else None
     try:
         await _everything(run, Handlers(random.Random(seed), world.calls_file), world, families)
@@ -170,9 +178,12 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
             looking = asyncio.create_task(_look(run, world))
             reviewing = asyncio.create_task(_review(run, producers[0]))
             producing = [asyncio.create_task(_order(run, world)), asyncio.create_task(_cancel(run, producers[1]))]
+            if world.command == COMMANDS["app"]:
+                producing.append(asyncio.create_task(_submit_quiet_tasks(run, producers[0])))
             if families is not None:
                 await _calm(run, world)
-            await asyncio.gather(*(cause(run, world, one, {**CATALOGUE, **hostages.CATALOGUE}) for one in run.planned))
+            catalogue = {**CATALOGUE, **submissions.CATALOGUE, **hostages.CATALOGUE}
+            await asyncio.gather(*(cause(run, world, one, catalogue) for one in run.planned))
             run.say("all faults are over; waiting until everything has come to rest")
             run.over = True
             await asyncio.gather(*producing)
@@ -205,6 +216,26 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
         )
         run.violations |= violations(run.history)
         await _account(run, direct[0], attempts)
+        await count_work(run, world, world.platform_dsn, [call.worker for call in run.history.calls])
+
+
+async def count_work(run: Run, world: World, platform: DSN, workers: list[int], *, prefix: str = "") -> None:
+    """Count the tasks that their submission has started, and beside a release, what each version has done.
+
+    `workers` has a process id for each call. `prefix` is that of Orbit's tables.
+    """
+    attempts = await sql(
+        platform,
+        f"SELECT a.node, a.started_at <=> t.created_at"
+        f" FROM {prefix}attempts AS a JOIN {prefix}tasks AS t USING (task_id)",
+    )
+    run.work["started_at_once"] = sum(at_once for _, at_once in attempts)
+    if world.release is not None:
+        done = world.release.count_work(world.members, [node for node, _ in attempts], workers)
+        run.work |= done
+        wrong = [f"{name}=0" for name, count in done.items() if not count]
+        if wrong := wrong + world.release.with_wrong_code(world.members):
+            run.violations["both_versions_have_worked"] = wrong
 
 
 async def _end(*tasks: asyncio.Task[Never]) -> None:
@@ -263,6 +294,15 @@ async def _cancel(run: Run, client: OrbitClient) -> None:
         run.tasks.append(task_id := await submit(client, len(run.tasks), handler=NOBODY))
         await persist(lambda task_id=task_id: client.cancel_task(task_id))
         await asyncio.sleep(4 * PAUSE_S)
+
+
+async def _submit_quiet_tasks(run: Run, client: OrbitClient) -> None:
+    """Submit tasks whose results nobody waits for."""
+    number = 0
+    while not run.over:
+        number += 1
+        run.tasks.append(await submit(client, number, handler=QUIET, key=f"quiet-{number}"))
+        await asyncio.sleep(2 * PAUSE_S)
 
 
 async def _review(run: Run, client: OrbitClient) -> Never:

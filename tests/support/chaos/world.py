@@ -23,8 +23,10 @@ from orbit.server.records.migrate import migrate
 from receiver.setup.install import init
 from tests.support.chaos import shop
 from tests.support.chaos.history import Hit, Told
+from tests.support.chaos.release import Release
 from tests.support.chaos.vices import MOST_MB
 from tests.support.chaos.work import CALLS_VARIABLE
+from tests.support.checkout import ROOT
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.clients import subscribe
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
@@ -63,10 +65,15 @@ COMMANDS: Final = {"app": ("work",), "processes": ("work", "--processes", "--max
 class Member:
     """A receiver that is started again whenever it ends, as a service manager does."""
 
-    def __init__(self, command: Sequence[str], variables: Mapping[str, str], *, own_group: bool = False) -> None:
+    def __init__(
+        self, command: Sequence[str], variables: Mapping[str, str], *, own_group: bool = False, root: Path = ROOT
+    ) -> None:
         self._command = command
+        self.root = root
+        """The folder with its code."""
+        self.runs_tasks = command[0] == "work"
         self._own_group = own_group
-        self.started = message("working" if command[0] == "work" else "consuming")
+        self.started = message("working" if self.runs_tasks else "consuming")
         """Matches the line that ends a start. Before it, a process may give up because a server is away."""
         self._variables = variables
         self._stopping = False
@@ -82,7 +89,9 @@ class Member:
         """Keep it running until `stop`."""
         while not self._stopping:
             await self.may_start.wait()
-            async with ReceiverProcess(*self._command, variables=self._variables, own_group=self._own_group) as process:
+            async with ReceiverProcess(
+                *self._command, variables=self._variables, own_group=self._own_group, root=self.root
+            ) as process:
                 self.process = process
                 code, _ = await process.ended(float("inf"))
                 self.runs.append((process, code))
@@ -134,9 +143,16 @@ Server = Callable[[], AbstractContextManager[MySQLServer]]
 
 
 class World:
-    """An asynchronous context manager. The end of the context ends every process."""
+    """An asynchronous context manager. The end of the context ends every process.
 
-    def __init__(self, folder: Path, handler: str = "orm", server: Server | None = None) -> None:
+    With `beside`, the last node and the last receiver have the code of that release. That receiver connects to the
+    first node, so each version meets the other one. The tables are today's.
+    """
+
+    def __init__(
+        self, folder: Path, handler: str = "orm", server: Server | None = None, beside: str | None = None
+    ) -> None:
+        self.release = None if beside is None else Release(beside, folder)
         self._start_server = server or partial(mysql_server, os.environ, own=True)
         self._handler = handler
         self._folder = folder
@@ -187,9 +203,10 @@ class World:
         content = await fresh_credentials(account)
         self.queue_id: str = content["queue_id"]
         self.credentials = Credentials(queue_id=self.queue_id, token=Secret(content["token"]))
-        for _ in range(NODES):
+        for number in range(NODES):
+            program = f"import sys; sys.path.insert(0, {str(self._root_of(number, NODES))!r}){NODE}"
             through = await self._through("platform", account)
-            node = await self._stack.enter_async_context(NodeProcess(through, program=("-c", NODE)))
+            node = await self._stack.enter_async_context(NodeProcess(through, program=("-c", program)))
             address = urlsplit(node.base_url)
             relay = FrameRelay(str(address.hostname), int(address.port or 0))
             self.nodes.append(node)
@@ -212,9 +229,14 @@ class World:
                 subscription_id=self.subscription_id,
             )
             variables |= {"RECEIVER_AUTO_REPLAY": "1", CALLS_VARIABLE: str(self.calls_file)}
-            self._keep_running(Member(self.command, variables | shop.HANDLERS[self._handler]))
+            variables |= shop.HANDLERS[self._handler]
+            self._keep_running(Member(self.command, variables, root=self._root_of(number, RECEIVERS)))
         for member in self.members:
             await member.consuming()
+
+    def _root_of(self, number: int, count: int) -> Path:
+        """The folder with the code for one of `count` nodes or receivers."""
+        return self.release.root if self.release is not None and number == count - 1 else ROOT
 
     def _keep_running(self, member: Member) -> None:
         running = asyncio.create_task(member.run(), name=f"receiver-{len(self.members)}")

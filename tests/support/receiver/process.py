@@ -35,9 +35,15 @@ class ReceiverProcess:
     """
 
     def __init__(
-        self, *command: str, variables: Mapping[str, str], module: str | None = None, own_group: bool = False
+        self,
+        *command: str,
+        variables: Mapping[str, str],
+        module: str | None = None,
+        own_group: bool = False,
+        root: Path = ROOT,
     ) -> None:
-        """With `own_group`, it leads a process group, which a test may signal as a whole."""
+        """With `own_group`, it leads a process group, which a test may signal as a whole. `root` has its code."""
+        self._root = root
         self._own_group = own_group
         program = ("cmd/receiver",) if module is None else ("-m", module)
         self._command = (sys.executable, *program, *command)
@@ -52,12 +58,14 @@ class ReceiverProcess:
 
     async def __aenter__(self) -> Self:
         environ = {"PATH": os.environ["PATH"], **self._variables}
+        if self._root != ROOT:
+            environ["PYTHONPATH"] = str(self._root)  # an embedded node looks nowhere else
         if self._forks and not self._own_group and self._command[0] == sys.executable:
-            self._process = await python(*self._command[1:], env=environ)
+            self._process = await python(*self._command[1:], env=environ, cwd=self._root)
         else:
             self._process = await asyncio.create_subprocess_exec(
                 *self._command,
-                cwd=ROOT,
+                cwd=self._root,
                 env=environ,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,

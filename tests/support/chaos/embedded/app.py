@@ -1,4 +1,7 @@
-"""The application of an embedded run. Each order leads to three tasks, and each of these to one row in `effects`."""
+"""The application of an embedded run. Each order leads to three tasks, and each of these to one row in `effects`.
+
+A fourth task has no function for its result, which can therefore wait for its group.
+"""
 
 import os
 import time
@@ -35,6 +38,11 @@ def ship(number: int) -> int:
     with Path(os.environ[CALLS_VARIABLE]).open("a") as calls:
         calls.write(f"{number} {_WORKER}\n")
     time.sleep(12.0 if number % 20 == 1 else number % 4 * 0.3)
+    return number
+
+
+@app.task("count", idempotent=True)
+async def count(number: int) -> int:
     return number
 
 

@@ -15,6 +15,8 @@ class Facts:
 
     placed: set[int]
     effects: list[tuple[str, int]]
+    counted: list[int]
+    """The stored results of `count`."""
     calls: list[tuple[int, int]]
     """The calls of `ship`, each with the process id of its worker."""
     reviewed: set[int]
@@ -37,6 +39,8 @@ def violations(facts: Facts) -> dict[str, list[str]]:
     wrong = {
         "no_row_missing": [f"{task} {number}" for task, number in sorted(wanted - found)],
         "no_row_doubled": [f"{task} {number}" for task, number in sorted(found - wanted)],
+        "no_result_missing": [f"count {number}" for number in sorted(facts.placed.difference(facts.counted))],
+        "no_result_doubled": [f"count {number}" for number in sorted(Counter(facts.counted) - Counter(facts.placed))],
         "only_idempotent_tasks_run_again": [f"ship {number}" for number, count in calls.items() if count > 1],
         "a_task_is_only_lost_with_its_worker": [f"ship {number}" for number in lost],
     }

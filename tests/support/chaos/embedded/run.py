@@ -6,7 +6,7 @@ import asyncio
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
@@ -16,7 +16,7 @@ from tests.support.chaos.embedded.checker import TASKS, Facts, violations
 from tests.support.chaos.embedded.faults import CATALOGUE, EVERY_S
 from tests.support.chaos.embedded.world import EmbeddedWorld
 from tests.support.chaos.history import UNCONFIRMED
-from tests.support.chaos.run import DRAIN_S, PAUSE_S, Run, cause, end_receivers
+from tests.support.chaos.run import DRAIN_S, PAUSE_S, Run, cause, count_work, end_receivers
 from tests.support.chaos.schedule import plan
 from tests.support.chaos.shop import engine_of
 from tests.support.database.admin import sql
@@ -28,6 +28,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from sqlalchemy import Engine
+
+_COUNTED: Final = (
+    "SELECT view.result FROM receiver_task_views AS view JOIN orbit_tasks USING (task_id)"
+    " WHERE handler = 'count' AND view.state = 'SUCCEEDED'"
+)
 
 
 @dataclass
@@ -54,11 +59,14 @@ class EmbeddedRun(Run):
             "faults_fired": f"{self.fired}/{len(self.planned)}",
             "workers_killed": self.killed,
             "status": self.status,
+            **self.work,
         }
         return " ".join(f"{name}={value}" for name, value in facts.items())
 
 
-async def chaos(seed: int, seconds: float, folder: Path, say: Callable[[str], None], *, only: str = "") -> EmbeddedRun:
+async def chaos(
+    seed: int, seconds: float, folder: Path, say: Callable[[str], None], *, only: str = "", beside: str | None = None
+) -> EmbeddedRun:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
     run = EmbeddedRun(plan(seed, seconds, [name for name in CATALOGUE if only in name], EVERY_S), say)
     if not run.planned:
@@ -66,7 +74,7 @@ async def chaos(seed: int, seconds: float, folder: Path, say: Callable[[str], No
     say(f"seed {seed}, {len(run.planned)} faults planned for an embedded Orbit:")
     for one in run.planned:
         say(f"  {one}")
-    async with EmbeddedWorld(folder) as world:
+    async with EmbeddedWorld(folder, beside) as world:
         try:
             await _everything(run, world)
         finally:
@@ -87,12 +95,14 @@ async def _everything(run: EmbeddedRun, world: EmbeddedWorld) -> None:
     run.facts = Facts(
         placed={number for (number,) in await sql(world.receiver_dsn, "SELECT number FROM placed")},
         effects=await sql(world.receiver_dsn, "SELECT task, number FROM effects"),
+        counted=[int(result) for (result,) in await sql(world.receiver_dsn, _COUNTED)],
         calls=[(int(number), int(worker)) for number, worker in calls],
         reviewed=run.reviewed_orders,
         cut_short={process.pid for member in world.members for process, code in member.runs if code != 0},
     )
     run.unconfirmed = sum(line.message == UNCONFIRMED for line in world.told())
     run.violations |= violations(run.facts)
+    await count_work(run, world, world.receiver_dsn, [worker for _, worker in run.facts.calls], prefix="orbit_")
 
 
 async def _order(run: EmbeddedRun, world: EmbeddedWorld) -> None:
@@ -112,6 +122,7 @@ def _place(engine: Engine, number: int, *, commit: bool) -> None:
         connection.execute(text("INSERT INTO placed VALUES (:number)"), {"number": number})
         connection.execute(app.credit.statement(number))
         connection.execute(app.ship.statement(number))
+        connection.execute(app.count.statement(number))
         if commit:
             connection.commit()
 
@@ -120,6 +131,7 @@ async def _drain(run: EmbeddedRun, world: EmbeddedWorld) -> None:
     """Wait until every order has its rows and every result is acknowledged, and review tasks meanwhile."""
     unfinished = f"""SELECT
         (SELECT COUNT(*) * {len(TASKS)} FROM placed) > (SELECT COUNT(DISTINCT task, number) FROM effects)
+        OR (SELECT COUNT(*) FROM placed) > (SELECT COUNT(*) FROM ({_COUNTED}) AS counted)
         OR EXISTS (SELECT 1 FROM orbit_deliveries WHERE state <> 'ACKED')"""
     with suppress(TimeoutError):  # the checker says what is missing
         async with asyncio.timeout(DRAIN_S):

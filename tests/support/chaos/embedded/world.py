@@ -21,10 +21,10 @@ POOLS: Final = ("--threads", "--processes")
 
 
 class EmbeddedWorld(World):
-    """The product runs with its defaults, also for the lease."""
+    """The product runs with its defaults, also for the lease. With `beside`, the last worker and its node are old."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, folder: Path, beside: str | None = None) -> None:
+        super().__init__(folder, beside=beside)
         self.locked_until = 0.0
         """Until this `time.monotonic()`, MySQL may keep the locks of a frozen connection."""
 
@@ -49,9 +49,10 @@ class EmbeddedWorld(World):
         assert installed.code == 0, installed
 
     async def _start_workers(self, name: str, more: Mapping[str, str]) -> None:
-        for pool in POOLS:
+        for number, pool in enumerate(POOLS):
             dsn = await self._through(SIDE, self.account)
             variables = {**self.variables, **more, "ORBIT_RECEIVER_DSN": dsn.render()}
-            self._keep_running(Member(("work", name, pool), variables, own_group=True))
+            root = self._root_of(number, len(POOLS))
+            self._keep_running(Member(("work", name, pool), variables, own_group=True, root=root))
         for member in self.members:
             await member.consuming()
