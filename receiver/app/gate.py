@@ -32,8 +32,9 @@ class AppGate:
 
     def __init__(self, app: App) -> None:
         self._app = app
-        self.has_blocked: Callable[[], bool] = lambda: True
-        """Whether a task may wait for others with `after`. Only the relay of this process can rule that out."""
+        self.has_blocked: Callable[[], bool] | None = None
+        """Whether a task waits for others with `after`. None unless the receiver of this process has the App as its
+        handler. Every result is urgent then, because another handler can do anything with it."""
         self.revoked: Revoked | None = None
         """None in a worker without the application's database."""
 
@@ -57,7 +58,9 @@ class AppGate:
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a success has neither a function, nor a body, nor a next step."""
-        return not self.has_blocked() and self._is_only_stored(task.handler, task, result)
+        if self.has_blocked is None or self.has_blocked():
+            return False
+        return self._is_only_stored(task.handler, task, result)
 
     def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
         if self._app.has_function_for_success(name):

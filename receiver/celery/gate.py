@@ -20,7 +20,7 @@ from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery import envelope, first_sent, revoking
-from receiver.celery.messages import CARRIER, LARGE, PAYLOAD_VERSION, message_in
+from receiver.celery.messages import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, message_in
 from receiver.celery.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
 from receiver.outbox.revocations import REVOKED
@@ -128,8 +128,11 @@ class CeleryGate(AppGate):
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
-        if not _is_celerys(task.payload_version):
+        if self.has_blocked is None or not _is_celerys(task.payload_version):
             return super().may_wait(task, result)
+        if task.handler in {ANNOUNCE, LARGE_ANNOUNCE} and result is not None:
+            # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
+            return False
         name = task.labels.get("task", task.handler) if task.handler in {CARRIER, LARGE} else task.handler
         return self._is_only_stored(name, task, result)
 
