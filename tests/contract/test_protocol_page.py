@@ -25,7 +25,7 @@ PAGE = WORKER_PAGE
 CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("worker.schema.json"))
 VOCABULARY = worker_frames.VOCABULARY
 CONVERSATIONS = PAGE.conversations(VOCABULARY)
-A_TASK, LOST, AGAIN, ZOMBIE, REFUSED = CONVERSATIONS
+A_TASK, LOST, AGAIN, ZOMBIE, SUBMITTED, REFUSED = CONVERSATIONS
 
 # The page's name of each body, and the definitions that make it up.
 BODIES = {
@@ -40,6 +40,10 @@ BODIES = {
     "commandResult": ["resultApplied", "resultEvidence"],
     "receipt": ["receiptGranted", "receiptFinished", "receiptEvidence"],
     "finish": ["finishSucceeded", "finishFailed", "finishLater", "finishOther"],
+    "submit": ["submit"],
+    "submitted": ["submitted"],
+    "recall": ["recall"],
+    "recalled": ["recalled"],
     "cancellation": ["cancellation"],
 }
 
@@ -85,6 +89,8 @@ def test_the_table_of_messages_is_the_vocabulary() -> None:
         "task.start": ("attempt", "commandResult"),
         "task.renew": ("attempt", "commandResult"),
         "task.finish": ("finish", "commandResult"),
+        "task.submit": ("submit", "submitted"),
+        "task.recall": ("recall", "recalled"),
     }
     assert answers.keys() == VOCABULARY.requests.keys()
     assert said == {
@@ -160,9 +166,10 @@ def test_the_table_of_refusals_names_requests_and_codes_that_there_are() -> None
         (LOST, ("00000000000000000000000000000014",)),
         (AGAIN, ()),
         (ZOMBIE, ()),
+        (SUBMITTED, ()),
         (REFUSED, ()),
     ],
-    ids=["a task", "a lost answer", "connected again", "a zombie", "refused"],
+    ids=["a task", "a lost answer", "connected again", "a zombie", "a submission", "refused"],
 )
 def test_the_conversations_are_ones_that_both_ends_would_have(
     conversation: list[tuple[str, dict[str, Any]]], unanswered: tuple[str, ...]
@@ -193,4 +200,4 @@ def test_every_secret_on_the_page_is_one_of_its_own() -> None:
         for side, frame in conversation
         if side == "client" and {"instance_secret", "lease_secret"} & (body := frame["body"]).keys()
     }
-    assert len(set(secrets.values())) == len(secrets) == 7
+    assert len(set(secrets.values())) == len(secrets) == 8

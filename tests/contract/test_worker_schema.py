@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -28,6 +29,7 @@ from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt, Finish, Outcome
+from orbit.protocol.worker.submission import Recall, Submit
 from tests.support.checkout import ROOT
 from tests.support.contract.corpus import SchemaCorpus
 from tests.support.contract.verdicts import CLIENT, SERVER, Verdicts, frame_in, id_in, takes
@@ -49,7 +51,9 @@ GREETING_ID, FIRST_ID, PENDING_ID = ident(0xD0), ident(0xD1), ident(0xD2)
 
 # The definitions that the schema must publish.
 ENTRIES = {
-    CLIENT: ("helloFrame", "capacityFrame", "resumeFrame", "startFrame", "renewFrame", "finishFrame"),
+    CLIENT: tuple(
+        f"{name}Frame" for name in ("hello", "capacity", "resume", "start", "renew", "finish", "submit", "recall")
+    ),
     SERVER: ("welcomeFrame", "assignmentFrame", "cancellationFrame", "ackFrame", "errorFrame"),
 }
 
@@ -148,6 +152,11 @@ def _requests(body: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             yield "worker.capacity", worker_frames.Capacity.parse(parse(data, max_bytes=1_000))
         except (KeyError, ProtocolError):
             yield "worker.capacity", capacity(1)
+    if "operation_key" in body:
+        with suppress(InvalidValue):
+            yield "task.submit", Submit.parse({"operation_key": body["operation_key"], "task": "{}"})
+    if "message_id" in body:
+        yield "task.recall", Recall(message_id=id_in(body, "message_id", ident(3)))
     yield "worker.resume", _attempt_of(body)
 
 
@@ -164,8 +173,10 @@ def _attempt_of(body: Any) -> Attempt:
 def breaks_a_relation(frame: dict[str, Any]) -> bool:
     """Whether a frame that the schema accepts breaks a rule about two of its members, which the SDK checks."""
     body = frame.get("body", {})
-    if "receipt" in body and "next" in body:
+    if {"receipt", "operation_key", "message_id"} & body.keys() and "next" in body:
         start = body["next"]["start"]
+        if {"operation_key", "task_id"} <= body.keys() and body["task_id"] != body["next"]["task"]["task_id"]:
+            return True
         if breaks_a_relation({"body": start}) or breaks_a_relation({"body": body["next"] | {"lease": start["lease"]}}):
             return True
     if {"task", "attempt", "lease"} <= body.keys():

@@ -9,7 +9,7 @@
 | task.renew      | client    | `Attempt`                     | ack: `CommandResult`      |
 | task.finish     | client    | `Finish`                      | ack: `CommandResult`      |
 | task.submit     | client    | `Submit`                      | ack: `Submitted`          |
-| task.recall     | client    | `Recall`                      | ack: `Submitted`          |
+| task.recall     | client    | `Recall`                      | ack: `Recalled`           |
 | task.assign     | server    | `Assignment`                  | nothing                   |
 | task.cancel     | server    | `Cancellation`                | nothing                   |
 
@@ -32,7 +32,7 @@ from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabular
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
 from orbit.protocol.worker.next_task import ResultWithNext
-from orbit.protocol.worker.submission import Recall, Submit, Submitted
+from orbit.protocol.worker.submission import Recall, Recalled, Submit, Submitted
 
 SUBPROTOCOL: Final = "pulse.worker.v1"
 PATH: Final = "/v1/workers"
@@ -345,16 +345,14 @@ def _check_finish(finish: Finish, result: CommandResult | ResultWithNext) -> Non
     _check_result(Operation.FINISH, finish.attempt, result)
 
 
-def _check_submitted(_: Submit, submitted: Submitted) -> None:
-    if submitted.task_id is None:
-        raise InvalidValue("body.task_id", "is required")
-    if submitted.next is not None and submitted.next.task.task_id != submitted.task_id:
-        raise InvalidValue("body.next.task.task_id", "must be the id of the submitted task")
+def _check_submitted(submit: Submit, submitted: Submitted) -> None:
+    if submitted.operation_key != submit.operation_key:
+        raise InvalidValue("body.operation_key", "must be the same as in the request")
 
 
-def _check_recalled(_: Recall, submitted: Submitted) -> None:
-    if submitted.task_id is not None:
-        raise InvalidValue("body.task_id", "is only allowed in the answer to task.submit")
+def _check_recalled(recall: Recall, recalled: Recalled) -> None:
+    if recalled.message_id != recall.message_id:
+        raise InvalidValue("body.message_id", "must be the same as in the request")
 
 
 def _check_assignment(hello: Hello, assignment: Assignment) -> None:
@@ -388,7 +386,7 @@ VOCABULARY: Final = Vocabulary(
         "task.renew": Request(Attempt, _RESULT, _check_renewal),
         "task.finish": Request(Finish, _RESULT, _check_finish),
         "task.submit": Request(Submit, Submitted, _check_submitted),
-        "task.recall": Request(Recall, Submitted, _check_recalled),
+        "task.recall": Request(Recall, Recalled, _check_recalled),
     },
     pushes={
         "task.assign": Pushed(Assignment, _check_assignment),

@@ -14,6 +14,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
 from orbit.sdk.runner.link import GaveUp, PermanentRefusal
 from orbit.sdk.runner.rules import Asked
+from orbit.sdk.worker.connection import recall_through, submit_through
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -83,9 +84,9 @@ class Submissions:
             task_id = None
             try:
                 if is_repeated:
-                    started = await connection.recall(new_id(), message_id)
+                    started = await recall_through(connection, new_id(), message_id)
                 else:
-                    task_id, started = await connection.submit(message_id, submit)
+                    task_id, started = await submit_through(connection, message_id, submit)
                 if started is not None:
                     self._take_started(started, called_at)
             finally:

@@ -32,7 +32,7 @@ from orbit.protocol.worker.frames import (
     Hello,
     Welcome,
 )
-from orbit.protocol.worker.submission import Recall, Submit, Submitted
+from orbit.protocol.worker.submission import Recall, Recalled, Submit, Submitted
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerError, WorkerProtocolError, WorkerTimeout
 from orbit.sdk.session.channel import Channel
@@ -267,18 +267,6 @@ class WorkerConnection:
         lease = await self._ask("worker.resume", attempt, message_id)
         return confirmed(lease, called_at, self._limits.local_margin_s)
 
-    async def submit(self, message_id: str, submit: Submit) -> tuple[str | None, StartedTask | None]:
-        """Return a new task's id, and the task if it was started. Needs `welcome.submit`. Only for the SDK itself."""
-        called_at = lease_clock.now()
-        answer: Submitted = await self._ask("task.submit", submit, message_id)
-        return answer.task_id, confirmed_start(answer.next, called_at, self._limits.local_margin_s)
-
-    async def recall(self, message_id: str, submit_id: str) -> StartedTask | None:
-        """Return the task that a `submit` without an answer has started. Only for the SDK itself."""
-        called_at = lease_clock.now()
-        answer: Submitted = await self._ask("task.recall", Recall(message_id=submit_id), message_id)
-        return confirmed_start(answer.next, called_at, self._limits.local_margin_s)
-
     async def _command(self, name: str, body: Body, message_id: str) -> WorkerResult:
         called_at = lease_clock.now()
         result = await self._ask(name, body, message_id)
@@ -315,6 +303,22 @@ class WorkerConnection:
         self._conversation.end(reason)
         self._assignments.end()
         self._cancellations.end()
+
+
+async def submit_through(
+    connection: WorkerConnection, message_id: str, submit: Submit
+) -> tuple[str, StartedTask | None]:
+    """Return a new task's id, and the task if it was started. Needs `welcome.submit`. Raises as `finish` does."""
+    called_at, margin_s = lease_clock.now(), connection._limits.local_margin_s  # noqa: SLF001 - hidden from users only
+    answer: Submitted = await connection._ask("task.submit", submit, message_id)  # noqa: SLF001
+    return answer.task_id, confirmed_start(answer.next, called_at, margin_s)
+
+
+async def recall_through(connection: WorkerConnection, message_id: str, submit_id: str) -> StartedTask | None:
+    """Return the task that a submission without an answer has started."""
+    called_at, margin_s = lease_clock.now(), connection._limits.local_margin_s  # noqa: SLF001 - hidden from users only
+    answer: Recalled = await connection._ask("task.recall", Recall(message_id=submit_id), message_id)  # noqa: SLF001
+    return confirmed_start(answer.next, called_at, margin_s)
 
 
 def _check(registration: WorkerRegistration) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from sqlalchemy import Integer, Select, and_, bindparam, case, func, literal_column, select, union_all
+from sqlalchemy import Select, and_, bindparam, case, func, literal_column, select, union_all
 
 from orbit.mysql.statement import compile_statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
@@ -36,7 +36,6 @@ _NOTHING: Final[Any] = literal_column("''")
 _NONE: Final[Any] = literal_column("0")
 _FIRST: Final[Any] = bindparam("first_lock")
 _SECOND: Final[Any] = bindparam("second_lock")
-_OLD_ENOUGH: Final = func.timestampadd(literal_column("MICROSECOND"), -bindparam("age_us", type_=Integer), NOW)
 
 
 def _mine(lock: Any) -> Any:
@@ -85,13 +84,15 @@ def _pending(phase: Phase) -> Select[Any]:
         .limit(literal_column("1"))
         .lateral("first")
     )
+    # Never negative, so that a node which asks for no age also finds a delivery after the clock has stepped back.
+    age_us = func.greatest(func.timestampdiff(literal_column("MICROSECOND"), first.c.created_at, NOW), _NONE)
     return (
         select(_word(SUBSCRIPTION), subscriptions.c.subscription_id, first.c.delivery_no)
         .join_from(subscriptions, first, literal_column("TRUE"))
         .where(
             subscriptions.c.subscription_id.in_(bindparam("subscription_ids", expanding=True)),
             subscriptions.c.enabled,
-            *([first.c.created_at <= _OLD_ENOUGH] if phase is Phase.UNTRIED else []),
+            *([age_us >= bindparam("age_us")] if phase is Phase.UNTRIED else []),
         )
     )
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
 from orbit.server.lookout import Lookout
 from orbit.server.records.news import TASKS
@@ -124,6 +126,28 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
         assert await told() == (False, False)
         await other.pool.close()
     await lookout.close()
+
+
+@pytest.mark.parametrize(
+    ("is_embedded", "age_s", "is_told"), [(True, -60, False), (True, 1, True), (False, 0, True), (False, -60, True)]
+)
+async def test_only_an_embedded_node_leaves_a_new_delivery_to_the_node_that_has_made_it(
+    platform: Platform, platform_dsn: DSN, is_embedded: bool, age_s: int, is_told: bool
+) -> None:
+    """A time ahead keeps the delivery new, however long the test takes."""
+    shop = await Shop.open(platform, platform_dsn)
+    subscription = await shop.subscribe()
+    await shop.submit()
+    await Workshop(platform, shop.caller).sql(
+        "UPDATE deliveries SET created_at = UTC_TIMESTAMP(6) - INTERVAL :s SECOND WHERE subscription_id = :id",
+        s=age_s,
+        id=subscription,
+    )
+    lookout = Lookout(replace(platform, parent_token=Secret.new() if is_embedded else None))
+    with platform.wake.watch(subscription_key(subscription)) as consumer:
+        await lookout.look()
+    await lookout.close()
+    assert consumer.notified == is_told
 
 
 async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platform, platform_dsn: DSN) -> None:

@@ -7,12 +7,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from orbit.server.handoff import Waiter
-from orbit.server.services.workers.claim_step import kind_of
+from orbit.server.services.workers.new_tasks import kind_of
 from orbit.server.wake import Watch
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Hashable
-    from contextlib import AbstractAsyncContextManager
 
     from orbit.server.platform import Platform
     from tests.support.platform.workshop import Hand
@@ -42,7 +41,11 @@ async def waiting(
             await task
 
 
-def idle(hand: Hand, *, willing: bool = True) -> AbstractAsyncContextManager[Handed]:
-    """Let a worker wait for one task."""
+@asynccontextmanager
+async def idle(hand: Hand, *, willing: bool = True) -> AsyncIterator[Handed]:
+    """Let a worker wait for one task. It gets the assignments."""
     kinds = {kind_of(hand.session.queue_id, one) for one in hand.session.capabilities}
-    return waiting(hand.platform, hand.session, kinds, willing=willing)
+    assignments: Handed = []
+    async with waiting(hand.platform, hand.session, kinds, willing=willing) as handed:
+        yield assignments
+    assignments += [(one, confirmed) for claimed, confirmed in handed for one in claimed.assignments]

@@ -123,6 +123,14 @@ async def unswept_node(
         yield node
 
 
+@asynccontextmanager
+async def resting_node(dsn: DSN) -> AsyncIterator[Node]:
+    """Run a node whose waiting sessions only learn what it commits itself, and so are always ready for a hand-off."""
+    async with running_node(dsn, limits=Limits(node_poll_s=3_600, node_rest_s=3_600)) as node:
+        await node.stop_sweeping()
+        yield node
+
+
 @pytest.fixture(scope="module")
 async def node(platform_dsn: DSN) -> AsyncIterator[Node]:
     """A node in this process for one test file. A test that would disturb it must run its own node."""

@@ -1,23 +1,16 @@
-"""Read a request's body: check its size, parse it as strict JSON, and convert it into a struct."""
+"""Read a request's body, and check its size and its type. `web.documents` parses it."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, TypeVar
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from orbit.protocol.errors import ApiError, ErrorCode
-from orbit.protocol.http.convert import convert
-from orbit.protocol.json import strict
-from orbit.server.offload import offload
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
     from orbit.protocol.limits import Limits
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 
 async def read(request: Request, limits: Limits, max_bytes: int) -> bytes:
@@ -50,16 +43,6 @@ def check_type(request: Request) -> None:
     plain = request.headers.get("content-encoding", "identity").lower() == "identity"
     if media_type != "application/json" or not as_utf8 or not plain:
         raise ApiError(ErrorCode.UNSUPPORTED_MEDIA_TYPE, "the body must be application/json in UTF-8, not compressed")
-
-
-async def parse(data: bytes, struct: type[S], limits: Limits) -> tuple[S, strict.Value]:
-    """Read the body as strict JSON and as the struct. Raises InvalidJSON, InvalidValue. Safe to cancel."""
-    return await offload(len(data), _parse, data, struct, limits)
-
-
-def _parse(data: bytes, struct: type[S], limits: Limits) -> tuple[S, strict.Value]:
-    document = strict.parse(data, max_bytes=len(data), max_depth=limits.json_depth)
-    return convert(data, struct), document
 
 
 def _too_large(max_bytes: int) -> ApiError:

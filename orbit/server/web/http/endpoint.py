@@ -24,6 +24,7 @@ from orbit.protocol.json.values import new_id, parse_id, parse_key, parse_name
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.server.services.access import Caller, require
+from orbit.server.web import documents
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import error_response, json_response, refusal
 from orbit.server.web.http import body
@@ -246,7 +247,7 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
             data = b"{}"
         else:
             body.check_type(request)
-        content, document = await body.parse(data, endpoint.entries or endpoint.request, limits)
+        content, document = await documents.parse(data, endpoint.entries or endpoint.request, limits)
     given = await endpoint.handler(
         Call(
             request_id=request_id,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
+from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import SubmitTask
@@ -11,7 +12,7 @@ from orbit.protocol.worker.submission import Submitted
 from orbit.server.services.access import require
 from orbit.server.services.tasks import submit
 from orbit.server.services.workers import new_tasks
-from orbit.server.web.http import body
+from orbit.server.web import documents
 
 if TYPE_CHECKING:
     from orbit.protocol.worker.submission import Submit
@@ -23,11 +24,15 @@ async def submit_own(platform: Platform, caller: Caller, request: Submit, asker:
     """Raises ApiError, and the errors of `LanePool.run`. After a cancellation, `new_tasks.recall` finds the start."""
     require(caller, Permission.TASKS_SUBMIT)
     try:
-        task, document = await body.parse(request.task.encode(), SubmitTask, platform.limits)
+        task, document = await documents.parse(request.task.encode(), SubmitTask, platform.limits)
         checked = submit.check(task, cast("dict[str, Any]", document)["payload"], platform.limits, request.trace)
         made = await submit.submit(platform, caller, request.operation_key, checked, asker)
     except (InvalidJSON, InvalidValue) as error:
         raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.task: {error}") from None
+    except NotCommitted as error:
+        if error.errno != DUPLICATE_KEY:  # only the receipt of the start can exist already
+            raise
+        raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the message id has already started another task") from None
     if isinstance(made, str):
-        return Submitted(task_id=made)
-    return Submitted(task_id=made["task_id"], next=asker.started)
+        return Submitted(operation_key=request.operation_key, task_id=made)
+    return Submitted(operation_key=request.operation_key, task_id=made["task_id"], next=asker.started)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError, log_fields
@@ -20,7 +21,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Finish
 from orbit.protocol.worker.frames import Capacity
 from orbit.protocol.worker.next_task import ResultWithNext
-from orbit.protocol.worker.submission import Recall, Submit, Submitted
+from orbit.protocol.worker.submission import Recall, Recalled, Submit
 from orbit.runtime.logs import get_logger
 from orbit.server.handoff import Waiter
 from orbit.server.services.workers import assignments, attempts, claim, instances, new_tasks
@@ -144,10 +145,11 @@ class Worker:
             case _, Submit() as submit:
                 asker = new_tasks.Asker(self._waiter, request.message_id)
                 answer = await submit_own(self._platform, self._caller, submit, asker)
-                await self._reply_with(answer.next, answer, Submitted(task_id=answer.task_id), reply)
+                await self._reply_with(answer.next, answer, replace(answer, next=None), reply)
             case _, Recall(message_id=message_id):
                 started = await new_tasks.recall(self._platform, self._session, message_id)
-                await self._reply_with(started, Submitted(next=started), Submitted(), reply)
+                without = Recalled(message_id=message_id)
+                await self._reply_with(started, replace(without, next=started), without, reply)
             case _:
                 raise TypeError("the vocabulary has a request that is not implemented")
 

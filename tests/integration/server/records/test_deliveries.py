@@ -106,6 +106,7 @@ async def test_a_claim_looks_at_no_more_rows_than_its_window_and_its_room(filled
 async def test_looking_for_news_reads_a_few_rows_however_many_there_are(filled: tuple[Shop, str]) -> None:
     shop, subscription = filled
     ids = {"subscription_ids": [subscription], "queue_ids": [shop.caller.queue_id], "instance_ids": ["0" * 32]}
+    ids["age_us"] = 0
 
     async def work(tx: Transaction) -> tuple[int, list[tuple[str, str, int]]]:
         await tx.fetch(news.NEWS, {**news.lock_names("another"), "node": "test", **ids})  # opens the tables

@@ -267,7 +267,7 @@ def test_every_route_and_every_frame_has_an_entry(node: Node) -> None:
     assert len(paths) == len({getattr(one, "path", one) for one in node.app.routes})
     assert paths == {one.path for one in ENDPOINTS} | PUBLIC | {event_frames.PATH, worker_frames.PATH}
     assert client_frames(events_schema()) == {*SESSION_FRAMES[event_frames.SUBPROTOCOL], *OF_DELIVERIES}
-    assert client_frames(worker_schema()) == {*SESSION_FRAMES[worker_frames.SUBPROTOCOL], *OF_ATTEMPTS}
+    assert client_frames(worker_schema()) == {*SESSION_FRAMES[worker_frames.SUBPROTOCOL], *OF_ATTEMPTS, *OF_TASKS}
 
 
 async def test_who_is_nobody_gets_one_answer_to_everything(owner: Owner, platform_dsn: DSN) -> None:
@@ -381,6 +381,8 @@ OF_ATTEMPTS: Final[Mapping[str, Callable[[Attempt], object]]] = {
     "task.renew": lambda attempt: attempt,
     "task.finish": report,
 }
+OF_TASKS: Final = {"task.submit", "task.recall"}
+"""`sessions/test_submissions.py` shows who may send them."""
 
 
 async def upgrade(api: Api, path: str) -> httpx.Response:

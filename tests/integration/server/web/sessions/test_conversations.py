@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING, Any
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.worker import frames as worker_frames
+from orbit.server.services.workers.new_tasks import kind_of
 from orbit.server.wake import subscription_key
 from tests.support.contract.examples import Names
 from tests.support.contract.pages import EVENTS_PAGE, WORKER_PAGE, Conversation
 from tests.support.platform.rows import rows
 from tests.support.wire import events_client, worker_client
 from tests.support.wire.client import DEADLINE_S
-from tests.support.wire.worker_client import WorkerClient, registration
+from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 QUEUE = "0a1b2c3d4e5f60718293a4b5c6d7e8f9"
 SUBSCRIPTION = "5b1f7c0e9d2a4c38b6a1f0e2d3c4b5a6"
 TASK = "70000000000000000000000000000001"
-A_TASK, LOST, AGAIN, ZOMBIE, REFUSED = WORKER_PAGE.conversations(worker_frames.VOCABULARY)
+A_TASK, LOST, AGAIN, ZOMBIE, SUBMITTED, REFUSED = WORKER_PAGE.conversations(worker_frames.VOCABULARY)
 CONSUMED, RECONNECTED, UNKNOWN = EVENTS_PAGE.conversations(event_frames.VOCABULARY)
 
 
@@ -146,6 +147,14 @@ async def test_a_worker_whose_lease_has_ended_and_a_refused_hello(
             await Talk(connection, names).hold(ZOMBIE)
     async with worker_client.socket(node.base_url, token) as connection:
         await Talk(connection, names).hold(REFUSED)
+
+
+async def test_a_workers_own_submission(node: Node, api: Api, credentials: dict[str, Any]) -> None:
+    names = Names({QUEUE: api.queue_id, **instance(SUBMITTED)})
+    conversation = json.loads(names.text(json.dumps(SUBMITTED)))  # the text of the task also has the queue's id
+    steps = {"f0000000000000000000000000000052": lambda: node.until_waiting(kind_of(api.queue_id, TEXT))}
+    async with worker_client.socket(node.base_url, credentials["token"]) as connection:
+        await Talk(connection, names).hold(conversation, steps)
 
 
 async def test_a_consumer(node: Node, api: Api, credentials: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:

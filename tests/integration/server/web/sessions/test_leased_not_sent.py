@@ -14,7 +14,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.session.machine import Requested
 from orbit.runtime.lease_clock import now
 from orbit.server.services.access import authenticate
-from orbit.server.services.workers.claim_step import kind_of
+from orbit.server.services.workers.new_tasks import kind_of
 from orbit.server.web.sessions.consumer import Consumer
 from tests.support.platform.nodes import PATIENT, Api, Node, patient_node
 from tests.support.platform.rows import sql, waiting_for_lock

@@ -10,10 +10,11 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit.protocol.events import frames as event_frames
-from orbit.protocol.http.tasks import EventType, RetryPolicy
+from orbit.protocol.http.tasks import EventType, RetryPolicy, to_json
 from orbit.protocol.json.values import new_id
 from orbit.protocol.session.frame import ACK, ERROR
 from orbit.protocol.worker import frames as worker_frames
+from orbit.protocol.worker.submission import Submit
 from orbit.sdk import (
     Delivery,
     EventConsumer,
@@ -26,6 +27,7 @@ from orbit.sdk import (
 )
 from orbit.sdk.events import connection, renewing
 from orbit.sdk.session.channel import Channel
+from orbit.sdk.worker.connection import recall_through, submit_through
 from tests.support.contract.published import check_frame
 from tests.support.platform.clients import saved, subscribe, task
 from tests.support.sdk.working import WAIT_S, failure, working
@@ -115,6 +117,9 @@ async def test_a_workers_frames(client: OrbitClient, passing: Passing) -> None:
         await connection.finish(
             new_worker_message_id(), Finish(attempt=attempt, outcome=Outcome.UNKNOWN, error_code="X")
         )
+        submit_id = new_worker_message_id()
+        await submit_through(connection, submit_id, Submit(operation_key="own", task=to_json(task(client)).decode()))
+        await recall_through(connection, new_worker_message_id(), submit_id)
     vocabulary = worker_frames.VOCABULARY
     assert set(passing.types) == {
         ("client", vocabulary.hello),

@@ -20,7 +20,7 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import AttemptState, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability, Capacity
 from orbit.server.services.workers import attempts, situation
-from orbit.server.services.workers.claim_step import kind_of
+from orbit.server.services.workers.new_tasks import kind_of
 from orbit.server.web.sessions.socket import PATIENCE
 from orbit.server.web.sessions.worker import Worker
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
