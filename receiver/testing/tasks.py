@@ -32,7 +32,7 @@ from receiver.handler.adapters import as_handler
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
-from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
+from receiver.outbox.claims import MARK_SUBMITTED
 from receiver.outbox.request import task_in, valid_time
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Revoked
@@ -89,9 +89,8 @@ async def run_tasks(
                 handler = _handler_of(app, task)
                 task_id = new_id()
                 # As in a relay, the row notes its queue, because its result can only be found with that.
-                choice = {"queue_id": queue_id, "keys": [key], "chosen": None if queue_id else QUEUE_ID}
-                await lane.run(partial(Transaction.execute, statement=POSTPONE, parameters=choice), budget_s=CALL_S)
-                values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id]}
+                chosen = None if queue_id else QUEUE_ID
+                values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
                 await lane.run(mark, budget_s=CALL_S)
                 if await _is_revoked(app, Revoked(lane, queue_id or QUEUE_ID), task, key):
