@@ -55,7 +55,10 @@ _IS_CANCELLED: Final = (
 )
 
 HAS_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
-QUEUES: Final = sql(f"SELECT state, queue_id FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}")
+QUEUES: Final = sql(
+    f"SELECT state = '{BLOCKED}', CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
+)
+"""The texts of an edited row need not be valid UTF-8."""
 BLOCKED_ROWS: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
     f" FROM (SELECT created_at FROM {_BLOCKED} LIMIT {MOST}) AS found"
@@ -214,7 +217,7 @@ class Flows:
 
     async def overview(self, *, described: int = NAMED) -> Overview | None:
         """Return the flows that are not over, or None if there are none. The first few of each kind are described."""
-        queues = [queue_id for state, queue_id in await self._fetch(QUEUES) if state == BLOCKED]
+        queues = [one.decode(errors="replace") for is_blocked, one in await self._fetch(QUEUES) if is_blocked]
         if await if_migrated(self._rows.fetch(HAS_TABLES)) is None:
             return await self._without_tables(queues) if queues else None
         lost = await self.lost()
