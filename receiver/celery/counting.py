@@ -43,8 +43,9 @@ _IS_DUE_IN_QUEUE: Final = (
 )
 _BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE queue_id = %(queue_id)s AND state"
 _NOT_RELAYED: Final = (
-    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts FROM {_BY_STATE} = 'waiting'"
+    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM {_BY_STATE} = 'waiting'"
     f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
+    " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
 )
 _NAMES: Final = "SELECT DISTINCT consumer_name FROM receiver_task_views"
 _WITHOUT_RESULT: Final = (
@@ -83,11 +84,17 @@ def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
 
 
 def _not_relayed_soon(name: str, queue_id: str) -> int:
-    """Give the relay a moment to empty the outbox, because a task that it sends between two counts is in both."""
-    deadline = time.monotonic() + ANSWER_S / 2
-    while (rows := _count_rows(_NOT_RELAYED, name, queue_id)) and time.monotonic() < deadline:
+    """Give the relay a moment for the rows that wait now, because one that is sent and not marked is in both counts.
+
+    Later rows are left out: while tasks keep coming, the outbox always has some of that kind.
+    """
+    begun = time.monotonic()
+    while True:
+        waited_s = time.monotonic() - begun
+        rows = _count_rows(_NOT_RELAYED, name, queue_id, age_us=int(waited_s * 1e6))
+        if not rows or waited_s >= ANSWER_S / 2:
+            return rows
         time.sleep(_LOOK_AGAIN_S)
-    return rows
 
 
 async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:
@@ -111,7 +118,8 @@ def _ask_worker(name: str) -> int | None:
 def _count_without_worker(name: str) -> int:
     queue_id = _queue_id()
     names = [one for (one,) in _fetch(_NAMES)] or [""]
-    return _count_rows(_WITHOUT_RESULT, name, queue_id, names=names) + _count_rows(_NOT_RELAYED, name, queue_id)
+    in_orbit = _count_rows(_WITHOUT_RESULT, name, queue_id, names=names)
+    return in_orbit + _count_rows(_NOT_RELAYED, name, queue_id, age_us=0)
 
 
 def _queue_id() -> str:

@@ -99,6 +99,8 @@ def counted(name, **how):
 
 async def test_a_worker_counts_the_tasks_that_wait_but_not_those_that_run(variables, shop, tmp_path):
     release = tmp_path / "release"
+    await to_thread(jobs.mail.delay)  # stands for one that comes during the count, and may already run
+    await shop.sql("UPDATE receiver_outbox SET created_at = created_at + INTERVAL 1 DAY, due_at = created_at")
     for queue in ("celery", "celery", "mail", "nobody's", "nobody's", "nobody's"):
         await to_thread(jobs.hold.apply_async, [str(release)], queue=queue)
     await to_thread(jobs.mail.delay)
