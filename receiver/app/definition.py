@@ -256,6 +256,16 @@ class App(Router, WorkerRunner):
         """Whether a function was registered for the successes of a type of task. Not for applications."""
         return self._routes.get(name, self._routes.get(OTHERS, {})).get("SUCCEEDED") is not None
 
+    def needs_row_at_once(self, name: str) -> bool:
+        """Whether the outbox must name a task of this type before its result is stored. Not for applications.
+
+        `task.result` finds a result through that row. Whoever sees the work of a function or a body may ask it at once.
+        """
+        if name in self._celery_names:
+            return False
+        functions = self._routes.get(name, self._routes.get(OTHERS, {})).values()
+        return any(one is not None for one in functions) or any(name == owner for owner, _ in self._bodies)
+
     def _function_beside_end(self, event: Event) -> Function | None:
         """An end that only a later release can write waits for a process of that release."""
         try:

@@ -158,6 +158,7 @@ async def consume(
             _never if settings.embedded else check.gone.removed_until,
             shutdown.drain,
             _checks(client, lanes, settings, admission),
+            is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
         tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)

@@ -13,6 +13,7 @@ tenants               which outbox gets a task after its connection has changed 
 progress              the query with which the application reads a task's state and result
 successors            which task a key stands for after a person's repair
 relay                 submits the committed rows; it runs in every receiver
+ways                  whether a relay sends rows without a claim, claims them, or leaves them to the leader
 lead, marks           the one relay that looks for new rows, and those that it has sent without a claim
 sending               submits rows, if possible through the worker of the relay's process
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones

@@ -142,8 +142,8 @@ class Activity:
 
     def _gap_s(self, begun: float) -> float:
         """The commits of the gap then cause one poll together."""
-        if self._missed:
-            return 0.0
+        if self._missed:  # far shorter than the pause by the clock, so that an announcement can find the next row
+            return min(GAP_S, _quarter(begun - max(self._found_at, self._written_at)) / 4)
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
         gap_s = GAP_S if self._found_at else LONGEST_S
         is_write_found = self._written_at < self._found_at

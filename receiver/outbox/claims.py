@@ -33,7 +33,7 @@ BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
 FEW: Final = 16
-"""A poll reads at most so many rows of a queue. If there are as many, all relays can share them by claims."""
+"""A poll reads at most so many rows of a queue. If there are as many, a claim takes a larger batch."""
 _POLLED_BYTES: Final = 16 * 1024
 """A larger request is only read by a claim."""
 
@@ -57,10 +57,10 @@ _BLOCKED: Final = (
 _CLAIMED: Final = (
     f"{_NAMES}, IF(LENGTH(request) <= $bytes, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
-    " CAST(due_at AS BINARY)"
+    " CAST(due_at AS BINARY), CAST(handler AS BINARY)"
 )
 """The columns of `Claimed`."""
-_NO_ROW: Final = ", ".join(["NULL"] * 8)
+_NO_ROW: Final = ", ".join(["NULL"] * 9)
 
 _POLL: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)),"
@@ -84,6 +84,7 @@ REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM {_BY_KEY} {_THESE}
 _CHOOSE: Final = f"UPDATE {_BY_KEY} SET chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 POSTPONE: Final = sql(f"{_CHOOSE}, due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {_THESE}")
 MARK_HELD: Final = sql(f"{_CHOOSE}, reason = '{HELD}' {_THESE}")
+EXISTING: Final = sql(f"SELECT operation_key FROM {_BY_KEY} {_THESE}")
 LOCK_THESE: Final = sql(f"SELECT {_NAMES}, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_SUBMITTED: Final = sql(
     f"{_CHOOSE}, state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
@@ -106,6 +107,7 @@ class Claimed(NamedTuple):
     old_since: datetime | None
     has_chosen_queue: bool
     due_at: bytes
+    handler: bytes
 
 
 class InPlace(NamedTuple):
@@ -211,7 +213,7 @@ async def claim(
 async def settle(
     transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, own: str, choose: bool = False
 ) -> list[Claimed]:
-    """Record the outcomes. Return the rows that the application has locked meanwhile, or that are gone.
+    """Record the outcomes. Return the rows that were passed over because somebody has locked them.
 
     `own` is the relay's queue. With `choose`, the rows record it, as their claim would have.
     """
@@ -238,5 +240,8 @@ async def settle(
     for write in writes:
         await transaction.execute(*write)
     await changed.note(transaction, own, [row.key for row, one in outcomes.items() if one.other_payload])
-    found = {key for key, _, _ in locked}
-    return [row for row in outcomes if row.key not in found]
+    if not (passed_over := {key for key, _ in tried} - {key for key, _, _ in locked}):
+        return []
+    # A failover can lose a row together with its task. If the key is written again, this outcome is not that row's.
+    existing = {key for (key,) in await transaction.fetch(EXISTING, {"queue_id": queue_id, "keys": [*passed_over]})}
+    return [row for row in outcomes if row.key in existing]

@@ -58,11 +58,18 @@ class Lead:
         self.session: int | None = None
         self._prepared = 0
         self._passing_on = asyncio.Event()
+        self._has_lost = False
 
     def pass_on(self) -> None:
         """Let a relay that waits for the lock have it."""
         self.session = None
         self._passing_on.set()
+
+    def note_lost(self, session: int) -> None:
+        """Learn that a poll has not found the lock with this session, whose connection has probably ended."""
+        if session == self.session:
+            self._has_lost = True
+            self.pass_on()
 
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
         """Take part until `draining`. Cancelling this closes the connection, which releases the lock."""
@@ -94,8 +101,13 @@ class Lead:
     async def _step(self, lane: Lane, allowance: Allowance) -> None:
         if self._passing_on.is_set():
             self._passing_on.clear()
+            self.session = None
             await lane.read(lambda tx: tx.fetch(_RELEASE, {"name": self.name}), budget_s=CALL_S)
             self.watch.stop()
+            if self._has_lost:  # behind a proxy with several servers, no poll may ever see the lock
+                self._has_lost = False
+                async with _in_use(lane, allowance):
+                    await asyncio.sleep(UNFIT_S)
         if self.session is None or not self.watch.is_following:
             had_lock, is_fit = self.session is not None, self._is_fit()
             self.session = await lane.read(lambda tx: self._take(tx, WAIT_S * is_fit), budget_s=WAIT_S + CALL_S)
@@ -108,11 +120,13 @@ class Lead:
             await self.watch.start(lane)
         has_commit = self.watch.is_following and await self.watch.wait(lane)
         async with _in_use(lane, allowance):
-            if has_commit:
-                await self._activity.announce()
-            elif not self.watch.is_following:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._passing_on.wait(), WAIT_S)
+            # A busy relay may not get to a pause for long, and after SILENCE_S the server would end this session.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_S):
+                    if has_commit:
+                        await self._activity.announce()
+                    elif not self.watch.is_following:
+                        await self._passing_on.wait()
 
     async def _take(self, transaction: Transaction, wait_s: int) -> int | None:
         if self._prepared != transaction.connection_id:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from receiver.outbox.outcome import SendResult
 
     Settle: TypeAlias = Callable[[str, Mapping[Claimed, SendResult]], Awaitable[Collection[Claimed] | None]]
-    """Records outcomes of rows with one `queue_id`. Returns those that were locked or gone, or None if it fails."""
+    """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""
 
 MOST: Final = 128
 """Each poll names these rows and reads past them. Beyond this number, claims are cheaper."""
@@ -31,25 +31,27 @@ class Marks:
 
     def __init__(self, settle: Settle) -> None:
         self._settle = settle
-        self._sent_at: dict[Claimed, float] = {}
+        self._sent_at: dict[tuple[str, Claimed], float] = {}
         self._due: dict[str, dict[Claimed, SendResult]] = {}
         """The outcomes that wait for the next group, by the column `queue_id`."""
         self._throttle = Throttle(self._begin)
         self._writing: set[asyncio.Task[None]] = set()
+        self._turn = asyncio.Lock()
+        """One write at a time, so that those which wait for a lock do not take all connections."""
 
     @property
     def keys(self) -> list[str]:
         """The keys of the rows that were sent, and are not marked."""
-        return [row.key for row in self._sent_at]
+        return [row.key for _, row in self._sent_at]
 
     @property
-    def has_room(self) -> bool:
-        """Whether more rows may be sent without a claim."""
-        return len(self._sent_at) < MOST
+    def room(self) -> int:
+        """How many more rows may be sent without a claim."""
+        return MOST - len(self._sent_at)
 
-    def expect(self, rows: Iterable[Claimed]) -> None:
+    def expect(self, queue_id: str, rows: Iterable[Claimed]) -> None:
         """Remember rows that are about to be sent."""
-        self._sent_at |= dict.fromkeys(rows, time.monotonic())
+        self._sent_at |= {(queue_id, row): time.monotonic() for row in rows}
 
     def add(self, queue_id: str, outcomes: Mapping[Claimed, SendResult]) -> None:
         """Have the outcomes of expected rows recorded, at once or with the next group."""
@@ -71,20 +73,24 @@ class Marks:
         await asyncio.gather(*self._writing, return_exceptions=True)
 
     def _begin(self, queue_id: str) -> None:
-        if outcomes := self._due.pop(queue_id, None):
-            task = asyncio.create_task(self._write(queue_id, outcomes), name="receiver-marks")
+        if queue_id in self._due:
+            task = asyncio.create_task(self._write(queue_id), name="receiver-marks")
             self._writing.add(task)
             task.add_done_callback(self._writing.discard)
 
-    async def _write(self, queue_id: str, outcomes: dict[Claimed, SendResult]) -> None:
+    async def _write(self, queue_id: str) -> None:
         """A row that the application has locked is tried with the next groups, for as long as a claim would last."""
         again: dict[Claimed, SendResult] = {}
-        try:
-            left = await self._settle(queue_id, outcomes) or ()
-            again = {row: outcomes[row] for row in left if time.monotonic() < self._sent_at[row] + LEASE_S}
-        finally:
-            for row in outcomes.keys() - again.keys():
-                del self._sent_at[row]
+        async with self._turn:
+            if not (outcomes := self._due.pop(queue_id, None)):
+                return
+            try:
+                locked = await self._settle(queue_id, outcomes) or ()
+                since = time.monotonic() - LEASE_S
+                again = {row: outcomes[row] for row in locked if self._sent_at[queue_id, row] > since}
+            finally:
+                for row in outcomes.keys() - again.keys():
+                    del self._sent_at[queue_id, row]
         if again:
             self._throttle.hold(queue_id)
             self.add(queue_id, again)

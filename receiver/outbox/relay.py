@@ -2,6 +2,7 @@
 
 Usually one relay of a queue leads (`lead`), and sends what its poll has read, without a COMMIT before that (`marks`).
 Whenever several relays may work on the same rows, or something is in the way, a claim comes first (`claims`).
+`ways` decides between them.
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
 from receiver.outbox import changed, claims
-from receiver.outbox.activity import STANDBY_S, Activity
+from receiver.outbox.activity import Activity
 from receiver.outbox.lead import Lead
 from receiver.outbox.marks import Marks
 from receiver.outbox.outcome import HELD, State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.outbox.sending import Sender
+from receiver.outbox.ways import Chooser, Condition, Role, Way, role_of, sent_by_one
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -57,6 +59,7 @@ class Relay:
 
     `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
     `check_blocked` looks at the blocked rows that are due, and returns their number. Only an App's receiver has it.
+    `is_awaited` says of a handler whether the marks of its rows must not wait for their group.
     Without a running `lead`, each batch is claimed.
     """
 
@@ -67,11 +70,14 @@ class Relay:
         removed_until: Callable[[], Awaitable[str | None]],
         draining: asyncio.Event,
         check_blocked: Callable[[], Awaitable[int]] | None = None,
+        *,
+        is_awaited: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._sender = Sender(client, removed_until)
         self._lanes = lanes
         self._draining = draining
         self._check_blocked = check_blocked
+        self._is_awaited = is_awaited
         self._checking: asyncio.Task[None] | None = None
         self._watch_at = 0.0
         self._queue_id = client.credentials.queue_id
@@ -83,10 +89,9 @@ class Relay:
         self._worker: OwnWorker | None = None
         self._marks = Marks(partial(self._settle, is_claimed=False))
         self._can_mark = True
-        self._sent_by_one: set[str] = set()
-        self._sent_by_one_until = 0.0
-        self._left_to_leader: set[str] = set()
-        self._left_at = 0.0
+        self._chooser = Chooser()
+        self._receivers: list[str] = []
+        self._receivers_until = 0.0
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
         self._claims_fully = False
@@ -168,40 +173,38 @@ class Relay:
         self.has_blocked = due.has_blocked
         if due.needs_check or (due.has_blocked and time.monotonic() >= self._watch_at):
             self._begin_checks()
-        self.activity.stands_by = due.leader not in {None, session, self.lead.session}
         if session is not None and due.leader != session:
-            self.lead.pass_on()  # the lock was lost with its connection
-        if self.activity.stands_by and not self._takes_over(due):
+            self.lead.note_lost(session)
+        role = role_of(due.leader, session)
+        # The lead may have come to this relay during the poll.
+        self.activity.stands_by = role is Role.STANDBY and due.leader != self.lead.session
+        way = self._chooser.choose(due, role, self._condition(), time.monotonic())
+        if way is Way.LEAVE:
             return 0
-        if session is not None and due.leader == session and due.queues:
-            if not self._is_fit():
-                await self._marks.flush()  # or the next leader would send these rows again
-                self.lead.pass_on()
-            elif await self._needs_no_claim(due):
-                return self._begin_unclaimed(due)
+        if way is Way.UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
+            return self._begin_unclaimed(due)
+        if way is Way.PASS_ON:
+            await self._marks.flush()  # or the next leader would send these rows again
+            self.lead.pass_on()
         return await self._claim(due)
 
-    def _takes_over(self, due: Due) -> bool:
-        """Whether to send rows although another relay leads: there are many, it has left one, or they may be ours."""
-        is_left = False
-        if time.monotonic() >= self._left_at:
-            is_left = not self._left_to_leader.isdisjoint(due.keys)
-            self._left_to_leader, self._left_at = due.keys, time.monotonic() + STANDBY_S
-        return is_left or self._claims_fully or self.activity.has_just_written
+    def _condition(self) -> Condition:
+        return Condition(
+            is_fit=self._is_fit(),
+            most_unclaimed=min(self._most, self._marks.room) if self._can_mark else 0,
+            has_own_work=self._claims_fully or self.activity.has_just_written,
+        )
 
-    async def _needs_no_claim(self, due: Due) -> bool:
-        if not (due.is_whole and self._can_mark and self._marks.has_room):
-            return False
-        if time.monotonic() >= self._sent_by_one_until:
-            # A new receiver leaves this relay's rows alone for longer than this answer is kept.
-            self._sent_by_one_until = time.monotonic() + GROUP_S
-            self._sent_by_one = set()
-            self._sent_by_one = await self._outbox.sent_by_one()
-        return self._sent_by_one.issuperset(due.queues)
+    async def _sent_by_one(self) -> set[str]:
+        """A new receiver leaves this relay's rows alone for longer than the list of receivers is kept."""
+        if (now := time.monotonic()) >= self._receivers_until:
+            self._receivers = await self._outbox.receivers()
+            self._receivers_until = now + GROUP_S
+        return sent_by_one(self._receivers, self._queue_id)
 
     def _begin_unclaimed(self, due: Due) -> int:
         for queue_id, rows in due.queues.items():
-            self._marks.expect(rows)
+            self._marks.expect(queue_id, rows)
             self._begin(self._send_unclaimed(queue_id, rows))
         return len(due.keys)
 
@@ -239,6 +242,7 @@ class Relay:
             self._checking = asyncio.create_task(self._check(self._check_blocked), name="receiver-joins")
 
     async def _check(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
+        await self._marks.flush()  # a check finds a member's result through the task that its row names
         try:
             while not self._draining.is_set() and await check_blocked():
                 self.activity.note()
@@ -270,10 +274,11 @@ class Relay:
         await self._settle(queue_id, await self._submit(rows, ambiguous=ambiguous), is_claimed=True)
 
     async def _send_unclaimed(self, queue_id: str, rows: list[Claimed]) -> None:
-        """Only the marks of submitted rows wait for their group. The others may have to be sent again."""
+        """The mark of a row that was not submitted cannot wait, because the row may have to be sent again."""
         outcomes = await self._submit(rows, ambiguous=False)
         self._marks.add(queue_id, outcomes)
-        if any(one.state is not State.SUBMITTED for one in outcomes.values()):
+        is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
+        if is_awaited or any(one.state is not State.SUBMITTED for one in outcomes.values()):
             await self._marks.flush()
 
     async def _submit(self, rows: list[Claimed], *, ambiguous: bool) -> dict[Claimed, SendResult]:

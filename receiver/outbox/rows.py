@@ -179,16 +179,9 @@ class Outbox:
         """Return the other queues that have a receiver in this database."""
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
 
-    async def sent_by_one(self) -> set[str]:
-        """Return the values of `queue_id` whose rows only receivers of one name send.
-
-        Only those can be sent twice without harm: Orbit knows a key for each application, and a row without a queue
-        could go to another one.
-        """
-        queues = [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(RECEIVERS)) or ()]
-        if queues.count(self._queue_id) != 1:
-            return set()
-        return {self._queue_id, NO_QUEUE} if len(queues) == 1 else {self._queue_id}
+    async def receivers(self) -> list[str]:
+        """Return the queue of each name under which a receiver has started on this database."""
+        return [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(RECEIVERS)) or ()]
 
     async def summary(self) -> Summary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""

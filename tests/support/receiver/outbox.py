@@ -44,3 +44,8 @@ class Application:
         """The keys of the queue's tasks in Orbit, sorted. A task that was created twice is there twice."""
         rows = await named_rows(self.platform, "SELECT operation_key FROM tasks WHERE queue_id = %s", self.queue_id)
         return sorted(row["operation_key"] for row in rows)
+
+    async def task_id(self, key):
+        """The id that Orbit has given to the task with this key."""
+        query = "SELECT task_id FROM tasks WHERE queue_id = %s AND operation_key = %s"
+        return (await named_rows(self.platform, query, self.queue_id, key))[0]["task_id"]

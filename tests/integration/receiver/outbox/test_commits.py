@@ -6,11 +6,10 @@ from uuid import uuid4
 import pytest
 
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.outbox import activity, statement
+from receiver.outbox import activity
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message
-
-WAITS = "SELECT id FROM performance_schema.processlist WHERE db = DATABASE() AND info LIKE 'SELECT WAIT_FOR%%'"
+from tests.support.receiver.relays import WAITS, written_elsewhere  # noqa: F401 - a fixture
 
 
 @pytest.fixture
@@ -24,14 +23,14 @@ def needs_gtids(has_gtids):
         pytest.skip("this server has no GTIDs")
 
 
-@pytest.mark.usefixtures("needs_gtids")
+@pytest.mark.usefixtures("needs_gtids", "written_elsewhere")
 async def test_a_commit_wakes_the_relay_without_any_poll_by_the_clock(application, monkeypatch):
     monkeypatch.setattr(activity, "SHORTEST_S", 3600)
     monkeypatch.setattr(activity, "ANNOUNCED_S", 3600)
-    monkeypatch.setattr(statement, "note_write", lambda: None)  # as if another process wrote the rows
+    monkeypatch.setattr(activity, "STANDBY_S", 3600)
     async with application.receiver(), application.receiver():
         for key in ("first", "second"):
-            await eventually(lambda: application.sql(WAITS), lambda rows: len(rows) == 2)
+            await eventually(lambda: application.sql(WAITS), lambda rows: len(rows) == 1)
             await application.commit(key)
             await application.until(**{key: "submitted"})
     assert await application.tasks() == ["first", "second"]

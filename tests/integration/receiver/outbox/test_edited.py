@@ -1,5 +1,7 @@
 """No row that somebody has edited ends a receiver or a command, or holds up another row."""
 
+from functools import partial
+
 import httpx
 import pytest
 
@@ -7,6 +9,7 @@ from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.outbox import Application
 from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.relays import leader
 
 
 def with_payload(text):
@@ -69,27 +72,54 @@ STATES = {key: state for key, (_, state) in EDITS.items()}
 
 
 @pytest.fixture
-async def edited(application: Application, receiver):
+async def edit(application: Application, receiver):
+    """A function that makes the edited row with a key. Until then, that row has a state which no relay looks at."""
+
+    async def make(key):
+        change = f"UPDATE receiver_outbox SET state = 'waiting', operation_key = %s, {EDITS[key][0]}"
+        await session.sql(f"{change} WHERE operation_key = %s", key, str([*EDITS].index(key)))
+
     await application.commit(*map(str, range(len(EDITS))), queue_id=application.queue_id)
+    await application.sql("UPDATE receiver_outbox SET state = 'unedited'")
     async with admin.session(receiver.dsns.admin) as session:
         await session.sql("SET sql_mode = 'ALLOW_INVALID_DATES'")
-        for number, (key, (edit, _)) in enumerate(EDITS.items()):
-            change = f"UPDATE receiver_outbox SET operation_key = %s, {edit} WHERE operation_key = %s"
-            await session.sql(change, key, str(number))
+        yield make
+
+
+@pytest.fixture
+async def edited(application: Application, edit):
+    for key in EDITS:
+        await edit(key)
     return application
+
+
+async def states(application):
+    rows = await application.sql("SELECT CAST(operation_key AS BINARY), CAST(state AS BINARY) FROM receiver_outbox")
+    return dict([one.decode(errors="replace") for one in row.values()] for row in rows)
+
+
+async def assert_readable_ones_were_sent(application):
+    assert await application.sql("SELECT 1 FROM receiver_outbox WHERE state = 'refused' AND reason IS NULL") == []
+    sent = STATES.keys() - {"without-task", "wrong-task"}
+    assert await application.tasks() == sorted(key for key in sent if STATES[key] == "submitted")
 
 
 @pytest.mark.long
 async def test_the_relay_sets_unreadable_rows_aside_and_submits_the_others(edited):
-    async def unexpected():
-        rows = await edited.sql("SELECT CAST(operation_key AS BINARY), CAST(state AS BINARY) FROM receiver_outbox")
-        return {tuple(one.decode(errors="replace") for one in row.values()) for row in rows} ^ STATES.items()
-
     async with edited.receiver():
-        await eventually(unexpected, lambda found: not found)
-    assert await edited.sql("SELECT 1 FROM receiver_outbox WHERE state = 'refused' AND reason IS NULL") == []
-    sent = STATES.keys() - {"without-task", "wrong-task"}
-    assert await edited.tasks() == sorted(key for key in sent if STATES[key] == "submitted")
+        await eventually(partial(states, edited), STATES.__eq__)
+    await assert_readable_ones_were_sent(edited)
+
+
+@pytest.mark.long
+async def test_so_does_a_leader_that_finds_them_one_by_one_and_claims_none(application, edit):
+    async with application.receiver():
+        await leader(application)
+        for key, state in STATES.items():
+            await edit(key)
+            await eventually(partial(states, application), lambda found: found[key] == state)  # noqa: B023
+    assert await states(application) == STATES
+    await assert_readable_ones_were_sent(application)
 
 
 @pytest.mark.long

@@ -1,10 +1,9 @@
 """The relay of a running receiver: each committed row becomes one task, and what cannot is visible."""
+# ruff: noqa: F811 - fixtures
 
-import asyncio
 import json
 import signal
-from contextlib import AsyncExitStack, asynccontextmanager
-from urllib.parse import urlsplit
+from contextlib import AsyncExitStack
 
 import httpx
 import pytest
@@ -15,78 +14,15 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
-from receiver.outbox import claims, relay, rows
+from receiver.outbox import claims, marks, relay, rows
 from receiver.outbox.outcome import HELD, SendResult, State
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.outbox import Application
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader  # noqa: F401
 from toxiproxy import DropCommitOk, End, MySQLProxy
-
-SUBMIT = b"POST /v1/tasks/batch/submit"
-
-
-class Gate:
-    """A proxy for a node. `judge` gets each submission, and returns a status to answer instead, or None."""
-
-    def __init__(self, node):
-        self._port = urlsplit(node.base_url).port
-        self._tasks = set()
-        self.judge = None
-        self.lose_answers = 0
-        self.hang = False
-        """Whether a connection stays open after its answer was lost."""
-
-    async def __aenter__(self):
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, limit=2**21)
-        self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
-        return self
-
-    async def __aexit__(self, *_):
-        self._server.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    async def _serve(self, reader, writer):
-        inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", self._port)
-        losing = False
-
-        async def up():
-            nonlocal losing
-            while data := await reader.read(2**20):
-                if data.startswith(SUBMIT):
-                    while not data.endswith(b"}]}"):
-                        data += await reader.read(2**20)
-                    if self.judge and (status := await self.judge(data)):
-                        writer.write(b"HTTP/1.1 %d No\r\nContent-Length: 0\r\n\r\n" % status)
-                        continue
-                    losing = self.lose_answers > 0
-                inner_writer.write(data)
-
-        async def down():
-            while data := await inner_reader.read(2**20):
-                if losing:
-                    self.lose_answers -= 1
-                    if self.hang:
-                        await asyncio.Event().wait()
-                    return
-                writer.write(data)
-
-        def close(_):
-            writer.close()
-            inner_writer.close()
-
-        for way in (up, down):
-            self._tasks.add(task := asyncio.create_task(way()))
-            task.add_done_callback(close)
-
-
-@pytest.fixture
-async def gate(node):
-    async with Gate(node) as made:
-        yield made
 
 
 @pytest.mark.long
@@ -117,23 +53,11 @@ async def test_open_transactions_hold_up_nothing_and_count_only_if_they_commit(a
         async with application.receiver():
             await application.commit("early")
             await application.until(early="submitted")
-            assert await application.tasks() == ["early"]
+            assert {*await application.tasks()} - {"locked"} == {"early"}  # that one was committed before
             await undone.rollback()
             await late.commit()
             await application.all_submitted()
     assert await application.tasks() == ["early", "late", "locked"]
-
-
-@asynccontextmanager
-async def gap_locked(application):
-    """Stay in a transaction that has rolled back a task, so that no row can move to the end of `by_state`."""
-    url = application.engine.url.set(drivername="mysql+aiomysql")
-    async with create_async_engine(url, poolclass=NullPool, isolation_level="REPEATABLE READ").connect() as connection:
-        await connection.execute(outbox.task("charge", 0, key="never-committed"))
-        savepoint = await connection.begin_nested()
-        await connection.execute(outbox.task("charge", 0, key="undone"))
-        await savepoint.rollback()
-        yield
 
 
 @pytest.mark.long
@@ -168,23 +92,20 @@ async def test_a_task_whose_sending_fails_while_the_index_is_locked_is_sent_agai
     gate.judge = fail_once
     monkeypatch.setattr(claims, "LEASE_S", 0)
     await application.commit("one")
-    async with gap_locked(application), application.receiver(ORBIT_URL=gate.url):
+    only_claims = application.receiver(ORBIT_URL=gate.url, RECEIVER_MAX_CONNECTIONS="8")
+    async with gap_locked(application), only_claims:
         await eventually(application.tasks, lambda found: found == ["one"])
     assert (gate.judge, (await application.rows())["one"]["reason"]) == (None, HELD)
 
 
 async def test_higher_priorities_are_sent_first(application, gate, monkeypatch):
-    async def note(data):
-        sent.extend(one["operation_key"] for one in json.loads(data.partition(b"\r\n\r\n")[2])["tasks"])
-
-    sent, gate.judge = [], note
     monkeypatch.setattr(relay, "BATCHES", 1)
     await application.commit("old", "new")
     await application.commit("middle", priority=1)
     await application.commit("urgent", priority=9)
     async with application.receiver(ORBIT_URL=gate.url):
         await application.all_submitted()
-    assert sent == ["urgent", "middle", "old", "new"]
+    assert gate.sent == ["urgent", "middle", "old", "new"]
 
 
 @pytest.mark.long
@@ -211,17 +132,22 @@ async def test_a_result_chains_the_next_task_in_the_trace_of_the_first(applicati
     assert f"{span.get_span_context().trace_id:032x}" in found["second"]["trace"]
 
 
-async def test_no_lock_lasts_during_the_call_and_a_killed_relay_leaves_one_task(application, gate):
+@pytest.mark.parametrize("claimed", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_no_lock_lasts_during_the_call_and_a_killed_relay_leaves_one_task(application, gate, claimed):
+    """Without a claim, the row is still due, so the next relay need not wait."""
     gate.lose_answers, gate.hang = 1, True
-    await application.commit("one")
-    async with ReceiverProcess("consume", variables=application.variables | {"ORBIT_URL": gate.url}) as process:
+    variables = application.variables | {"ORBIT_URL": gate.url, "RECEIVER_MAX_CONNECTIONS": "8" if claimed else ""}
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await (process.logged(message("relay polls")) if claimed else leader(application))
+        await application.commit("one")
         await until(lambda: not gate.lose_answers)
         assert await application.sql("SELECT 1 FROM receiver_outbox FOR UPDATE NOWAIT")
         process.send(signal.SIGKILL)
         await process.ended()
     assert await application.tasks() == ["one"]
-    assert (await application.rows())["one"]["state"] == "waiting"
-    await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", claims.LEASE_S)
+    assert ((await application.rows())["one"]["state"], await is_claimed(application, "one")) == ("waiting", claimed)
+    if claimed:
+        await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", claims.LEASE_S)
     async with application.receiver():
         await application.all_submitted()
     assert await application.tasks() == ["one"]
@@ -429,9 +355,16 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
         )
         return sum(int(count) for _, count in found)
 
+    async def poll(transaction, sent):
+        due = await claims.poll(transaction, application.queue_id, sent=sent, leads=True)
+        assert [len(one) for one in due.queues.values()] == [claims.FEW] * 2
+        assert due.keys.isdisjoint(sent)
+
+    first_rows = "SELECT operation_key FROM receiver_outbox WHERE state = 'waiting' ORDER BY operation_key LIMIT %s"
+    unmarked = [row["operation_key"] for row in await application.sql(first_rows, marks.MOST)]
+
     async def round_of_the_relay(transaction):
-        first, _ = (await claims.poll(transaction, application.queue_id)).queues
-        claimed = await claims.claim(transaction, first, 10, own=application.queue_id, choose=True)
+        claimed = await claims.claim(transaction, "", 10, own=application.queue_id, choose=True)
         outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
         await claims.settle(transaction, "", outcomes, own="0" * 32)
 
@@ -441,6 +374,8 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
         await pages.aclose()
 
     for work, most in (
+        (lambda: lane.read(lambda tx: poll(tx, []), budget_s=30), 100),
+        (lambda: lane.read(lambda tx: poll(tx, unmarked), budget_s=30), 100 + marks.MOST),
         (lambda: lane.run(round_of_the_relay, budget_s=30), 100),
         (people.summary, 7 * rows.MOST),
         (three_pages, 4 * rows.MOST),

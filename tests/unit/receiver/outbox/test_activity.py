@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -13,12 +14,36 @@ from tests.support.processes.waiting import DEADLINE_S
 HOUR_S = 3600
 
 
-async def pause(one, *, announced=False):
+async def pause(one):
     """Return how long the pause has lasted."""
     begun = time.monotonic()
     async with asyncio.timeout(DEADLINE_S):
-        await asyncio.gather(one.pause(), *([one.announce()] if announced else []))
+        await one.pause()
     return time.monotonic() - begun
+
+
+@contextmanager
+def busy_server(one):
+    """Announce a COMMIT whenever the relay lets the watch wait for one."""
+
+    async def watch():
+        while True:
+            await one.announce()
+
+    watching = asyncio.create_task(watch())
+    try:
+        yield
+    finally:
+        watching.cancel()
+
+
+async def find_announced_row(one):
+    """Afterwards, the poll that follows a row has found nothing."""
+    with busy_server(one):
+        await asyncio.sleep(0)
+        await pause(one)
+        one.found()
+        await pause(one)
 
 
 @pytest.fixture
@@ -26,19 +51,48 @@ async def relying(monkeypatch):
     """An Activity whose last row was announced, so that only announcements end its pauses."""
     monkeypatch.setattr(activity, "ANNOUNCED_S", HOUR_S)
     one = Activity()
-    one.found()
-    await pause(one, announced=True)
-    one.found()
+    await find_announced_row(one)
     return one
 
 
+async def miss_a_row(one, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(activity, "ANNOUNCED_S", 0.01)
+        await pause(one)
+    one.found()
+
+
+async def shortest_pause_on_busy_server(one):
+    with busy_server(one):
+        await pause(one)  # the first COMMIT after a silence is followed at once
+        return min([await pause(one) for _ in range(2)])
+
+
 async def test_announcements_in_quick_succession_do_not_make_the_relay_spin(relying):
-    assert min([await pause(relying, announced=True) for _ in range(3)]) >= activity.GAP_S * 0.99
+    assert await shortest_pause_on_busy_server(relying) >= activity.GAP_S * 0.99
+
+
+async def test_nor_do_they_long_after_a_row_that_was_not_announced(relying, monkeypatch):
+    monkeypatch.setattr(activity, "GAP_S", 0.005)
+    await miss_a_row(relying, monkeypatch)
+    await asyncio.sleep(20 * activity.GAP_S)
+    assert await shortest_pause_on_busy_server(relying) >= activity.GAP_S * 0.99
 
 
 async def test_a_relay_that_has_never_had_a_row_does_not_follow_a_busy_server(monkeypatch):
-    monkeypatch.setattr(activity, "LONGEST_S", 0.2)
-    assert await pause(Activity(), announced=True) >= 0.2 * 0.99
+    monkeypatch.setattr(activity, "LONGEST_S", 0.1)
+    assert await shortest_pause_on_busy_server(Activity()) >= 0.1 * 0.99
+
+
+async def test_a_relay_that_stands_by_only_hurries_for_what_its_own_process_writes(monkeypatch):
+    monkeypatch.setattr(activity, "LONGEST_S", 0.001)
+    monkeypatch.setattr(activity, "STANDBY_S", 60)
+    one = Activity()
+    one.stands_by = True
+    pausing = asyncio.create_task(pause(one))
+    assert not (await asyncio.wait([pausing], timeout=0.05))[0]
+    one.note()
+    await pausing
 
 
 async def test_a_doubt_ends_the_wait_for_an_announcement(relying):
@@ -49,23 +103,20 @@ async def test_a_doubt_ends_the_wait_for_an_announcement(relying):
 
 
 async def test_after_a_row_that_was_not_announced_the_clock_counts_until_one_is(relying, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(activity, "ANNOUNCED_S", 0.01)
-        await pause(relying)
-    relying.found()
-    await pause(relying, announced=True)  # the relay's own claim, after which it finds nothing
+    await miss_a_row(relying, monkeypatch)
+    await pause(relying)
     await pause(relying)
 
-    await pause(relying, announced=True)
-    relying.found()
+    await find_announced_row(relying)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(relying.pause(), 0.05)
 
 
 async def test_in_a_backlog_not_an_announcement_but_a_free_slot_ends_the_pause(monkeypatch):
     async def poll():
-        for _ in range(4):
-            await asyncio.gather(one.announce(), one.pause())
+        with busy_server(one):
+            for _ in range(4):
+                await one.pause()
 
     monkeypatch.setattr(activity, "UNDER_LOAD_S", HOUR_S)
     monkeypatch.setattr(load, "SHARE", 1e9)

@@ -1,0 +1,91 @@
+"""What a relay does with the rows that its poll has found. No I/O.
+
+Any way is safe, because Orbit recognises a key that is sent twice. The choice only saves work and time.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import TYPE_CHECKING, NamedTuple
+
+from receiver.outbox.activity import STANDBY_S
+from receiver.outbox.request import NO_QUEUE
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence, Set
+
+    from receiver.outbox.claims import Due
+
+
+class Role(Enum):
+    """Who has the lead, from the view of one relay."""
+
+    LEADER = auto()
+    STANDBY = auto()
+    NOBODY_LEADS = auto()
+
+
+class Way(Enum):
+    """The rows are left to the leader, sent as they were read, or claimed. PASS_ON gives the lead up, and claims."""
+
+    LEAVE = auto()
+    UNCLAIMED = auto()
+    CLAIM = auto()
+    PASS_ON = auto()
+
+
+class Condition(NamedTuple):
+    """What a relay knows of itself."""
+
+    is_fit: bool
+    """A task that it sends now can be expected to start at once."""
+    most_unclaimed: int
+    """So many rows may go without a claim now."""
+    has_own_work: bool
+    """Its last batch was full, or its process has just written a row, which its own worker could start sooner."""
+
+
+def role_of(holder: int | None, session: int | None) -> Role:
+    """Return the role of a relay whose `session` should have the lock. The poll has found it with `holder`."""
+    if holder is None:
+        return Role.NOBODY_LEADS
+    return Role.LEADER if holder == session else Role.STANDBY
+
+
+def sent_by_one(receivers: Sequence[str], own: str) -> set[str]:
+    """Return the values of `queue_id` whose rows only receivers of one name send. `receivers` has each name's queue.
+
+    Only those rows can do without a claim: Orbit knows a key for each application, and another name may have another
+    one. A row without a queue could also go to another queue.
+    """
+    if receivers.count(own) != 1:
+        return set()
+    return {own, NO_QUEUE} if len(receivers) == 1 else {own}
+
+
+class Chooser:
+    """Chooses for one relay. It remembers which rows it has left to the leader."""
+
+    def __init__(self) -> None:
+        self._left: Set[str] = frozenset()
+        self._look_at = 0.0
+
+    def choose(self, due: Due, role: Role, condition: Condition, now: float) -> Way:
+        """Return the way for the due rows. UNCLAIMED only holds for rows that are `sent_by_one`."""
+        if role is Role.STANDBY:
+            is_overdue = self._has_leader_left_one(due.keys, now)
+            return Way.CLAIM if due.keys and (is_overdue or condition.has_own_work) else Way.LEAVE
+        if not due.keys:
+            return Way.LEAVE
+        if role is Role.NOBODY_LEADS:
+            return Way.CLAIM
+        if not condition.is_fit:
+            return Way.PASS_ON
+        return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM
+
+    def _has_leader_left_one(self, keys: Set[str], now: float) -> bool:
+        """A leader that works marks each row within STANDBY_S."""
+        if now < self._look_at:
+            return False
+        before, self._left, self._look_at = self._left, keys, now + STANDBY_S
+        return not before.isdisjoint(keys)
