@@ -8,13 +8,17 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 import pytest
+from msgspec import Raw
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
+from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
 from orbit.server.platform import Platform
+from orbit.server.services.tasks import submit
+from orbit.server.services.workers import new_tasks
 from orbit.server.services.workers.assignments import Claimed
 from orbit.server.services.workers.situation import look
 from orbit.server.wake import Wake
@@ -24,7 +28,8 @@ from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.timeouts import timing_out_if_silent
-from toxiproxy import CutAfterCommit, CutBeforeCommit, DropCommitOk, End, MySQLProxy
+from tests.support.wire.worker_client import TEXT
+from toxiproxy import CutAfterCommit, CutBeforeCommit, DropCommitOk, End, HoldCommit, MySQLProxy
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -182,6 +187,26 @@ async def test_a_task_that_is_assigned_as_it_is_accepted_survives_a_lost_commit(
         assert len(after.held) <= 1
         await hand.start(given[0].attempt)
         assert len(await shop.attempts(task_id)) == 1
+
+
+async def test_a_recall_waits_for_the_commit_of_its_submission(platform_dsn: DSN) -> None:
+    async with proxied(platform_dsn) as (proxy, shop):
+        hand, release, message_id = await shop.hire(), asyncio.Event(), new_id()
+        request = SubmitTask(queue_id=shop.queue_id, payload=Raw(b"1"), **TEXT.to_body())
+        armed = proxy.arm(HoldCommit(release))
+        async with idle(hand), timing_out_if_silent(PATIENT.commit_s, armed):
+            asker = new_tasks.Asker(shop.platform.handoff.first(new_tasks.kind_of(shop.queue_id, TEXT)), message_id)
+            with pytest.raises(CommitUnconfirmed):
+                await submit.submit(shop.platform, shop.caller, "one", submit.check(request, 1, Limits()), asker)
+
+        recalling = asyncio.create_task(new_tasks.recall(shop.platform, hand.session, message_id))
+        waits = "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE %s"
+        await eventually(lambda: admin.sql(platform_dsn, waits, "%FOR UPDATE"), lambda rows: rows or recalling.done())
+        release.set()
+
+        started = await recalling
+        assert started is not None
+        assert (await hand.renew(started.attempt)).lease.active
 
 
 async def send(hand: Hand, operation: str, attempt: Attempt, message_id: str) -> CommandResult:
