@@ -12,6 +12,7 @@ Assignments that the worker has neither started nor resumed may not have arrived
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -218,17 +219,21 @@ class Worker:
     async def _rest(self, news: Watch) -> None:
         """Wait for news. Until then, a transaction that accepts a new task can assign it to this worker."""
         limits, loop = self._platform.limits, asyncio.get_running_loop()
-        begun = loop.time()
+        until = loop.time() + limits.node_rest_s
 
         async def send(claimed: Claimed, confirmed: bool) -> None:
             await self._hand_over(claimed if confirmed else Claimed(unconfirmed=True))
 
+        look_at = math.inf
         while True:
             # Other nodes can end and cancel what the worker has. The node's lookout only notices new tasks.
-            until = begun + (limits.node_rest_s if self._has_nothing else limits.node_poll_s)
+            look_at = math.inf if self._has_nothing else min(look_at, loop.time() + limits.node_poll_s)
             with self._platform.handoff.join(self._waiter, self._kinds):
-                if not await self._waiter.wait(news, until - loop.time(), send) or not self._may_get_more():
-                    return
+                is_taken = await self._waiter.wait(news, min(look_at, until) - loop.time(), send)
+            if not self._may_get_more():
+                return
+            if not is_taken and (news.notified or look_at >= until or not self._has_nothing):
+                return
 
     async def _hand_over(self, claimed: Claimed) -> None:
         """Push the tasks of a claim."""

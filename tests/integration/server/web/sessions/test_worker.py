@@ -600,6 +600,22 @@ async def test_who_may_not_work_is_refused_before_the_upgrade(node: Node, platfo
         assert caught.value.response.status_code == status
 
 
+async def test_a_resting_session_notices_that_another_node_has_cancelled_the_task_that_it_was_handed(
+    api: Api, node: Node, platform_dsn: DSN, token: str
+) -> None:
+    hello = registration(api.queue_id, cancellation_notifications=True)
+    async with running_node(platform_dsn) as other, opened(node, token, hello, capacity=2) as worker:
+        await submit(api)
+        short = (await worker.assignment()).attempt
+        await worker.start(short)
+        await worker.finish(report(short))
+        task_id = await submit(api)
+        await worker.start((await worker.assignment()).attempt)
+        await intent(other, task_id)
+        async with asyncio.timeout(node.platform.limits.node_rest_s / 2):
+            assert (await worker.cancellation()).task_id == task_id
+
+
 @pytest.mark.parametrize("asked", [True, False])
 async def test_a_cancel_intent_is_told_once_in_a_session_to_who_asked(
     api: Api, node: Node, token: str, asked: bool
