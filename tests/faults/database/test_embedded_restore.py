@@ -264,7 +264,9 @@ async def test_each_side_ends_the_worker_by_itself(site, table):
         assert (await worker.ended())[0] == 1
         await asyncio.to_thread(wait_until_gone, node)
     assert await site.sql("SELECT state FROM receiver_outbox WHERE operation_key = 'late'") == [{"state": "waiting"}]
-    assert (site.ticks.read_text(), await column(site, "SELECT paused FROM 0_receiver_fence")) == (ticks, [0])
+    assert await column(site, "SELECT paused FROM 0_receiver_fence") == [0]
+    if table == min(FENCES):  # only Orbit's fence guards a start, and a dump replaces that one first
+        assert site.ticks.read_text() == ticks
 
 
 async def test_routine_work_and_a_crash_of_mysql_do_not_end_a_worker(own_mysql, tmp_path):
