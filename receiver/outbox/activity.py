@@ -91,6 +91,17 @@ class Activity:
         self._changed.set()
         await asyncio.shield(self._announcement)
 
+    @property
+    def holds_watch(self) -> bool:
+        """Whether `announce` has not returned yet, so that no wait for a COMMIT is under way."""
+        return self._announcement is not None
+
+    def release_watch(self) -> None:
+        """Let `announce` return now."""
+        if self._announcement is not None:
+            self._announcement.set_result(None)
+            self._announcement = None
+
     def doubt(self) -> None:
         """Expect no more announcements."""
         self._announcing = False
@@ -119,8 +130,7 @@ class Activity:
                 # These rows cause commits of our own, so a wait would only return at once.
                 self._is_follow_up = True
                 return
-            self._announcement.set_result(None)
-            self._announcement = None
+            self.release_watch()
         await self._wait(begun, self._pause_s)
         self._by_clock, self._has_news = not self._has_news, False
 

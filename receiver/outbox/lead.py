@@ -60,10 +60,16 @@ class Lead:
         self._passing_on = asyncio.Event()
         self._has_lost = False
 
+    @property
+    def can_pass_on_now(self) -> bool:
+        """Whether `pass_on` would act at once. A wait for a COMMIT cannot be interrupted."""
+        return self._activity.holds_watch or not self.watch.is_following
+
     def pass_on(self) -> None:
         """Let a relay that waits for the lock have it."""
         self.session = None
         self._passing_on.set()
+        self._activity.release_watch()
 
     def note_lost(self, session: int) -> None:
         """Learn that a poll has not found the lock with this session, whose connection has probably ended."""
@@ -108,17 +114,18 @@ class Lead:
                 self._has_lost = False
                 async with _in_use(lane, allowance):
                     await asyncio.sleep(UNFIT_S)
-        if self.session is None or not self.watch.is_following:
-            had_lock, is_fit = self.session is not None, self._is_fit()
+        is_new = self.session is None  # the leader before may have left rows
+        if is_new or not self.watch.is_following:
+            is_fit = self._is_fit()
             self.session = await lane.read(lambda tx: self._take(tx, WAIT_S * is_fit), budget_s=WAIT_S + CALL_S)
             if self.session is None:
                 async with _in_use(lane, allowance):
                     await asyncio.sleep(0 if is_fit else UNFIT_S)
                 return
-            if not had_lock:
-                self._activity.note()  # the leader before may have left rows
             await self.watch.start(lane)
-        has_commit = self.watch.is_following and await self.watch.wait(lane)
+            if is_new and not self.watch.is_following:
+                self._activity.note()
+        has_commit = self.watch.is_following and (is_new or await self.watch.wait(lane))
         async with _in_use(lane, allowance):
             # A busy relay may not get to a pause for long, and after SILENCE_S the server would end this session.
             with suppress(TimeoutError):

@@ -178,18 +178,22 @@ class Relay:
         role = role_of(due.leader, session)
         # The lead may have come to this relay during the poll.
         self.activity.stands_by = role is Role.STANDBY and due.leader != self.lead.session
-        way = self._chooser.choose(due, role, self._condition(), time.monotonic())
+        way = self._chooser.choose(due, role, self._condition(due), time.monotonic())
         if way is Way.LEAVE:
             return 0
         if way is Way.UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
             return self._begin_unclaimed(due)
-        if way is Way.PASS_ON:
+        if way in {Way.PASS_ON, Way.HAND_OVER}:
             await self._marks.flush()  # or the next leader would send these rows again
             self.lead.pass_on()
-        return await self._claim(due)
+        return 0 if way is Way.HAND_OVER else await self._claim(due)
 
-    def _condition(self) -> Condition:
+    def _condition(self, due: Due) -> Condition:
+        rows = [row for of_queue in due.queues.values() for row in of_queue]
         return Condition(
+            can_hand_over=due.is_whole
+            and self._sender.are_for_others(rows, self._worker)
+            and self.lead.can_pass_on_now,
             is_fit=self._is_fit(),
             most_unclaimed=min(self._most, self._marks.room) if self._can_mark else 0,
             has_own_work=self._claims_fully or self.activity.has_just_written,

@@ -43,6 +43,9 @@ class OwnWorker(Protocol):
     def has_backlog(self) -> bool:
         """Whether tasks wait for it."""
 
+    def leaves_to_others(self, task: SubmitTask) -> bool:
+        """Whether a worker of the same application with other queue names could start this task at once."""
+
     def offer(self, key: str, task: SubmitTask, trace: TraceContext | None) -> Future[str | None] | None:
         """Submit a task and ask to start it. Without the task's id, it is not known to be submitted."""
 
@@ -54,6 +57,15 @@ class Sender:
         self._client = client
         self._removed_until = removed_until
         self._queue_id = client.credentials.queue_id
+
+    def are_for_others(self, rows: list[Claimed], worker: OwnWorker | None) -> bool:
+        """Whether there are rows, and the worker `leaves_to_others` all of them."""
+        if worker is None or not rows:
+            return False
+        try:
+            return all(worker.leaves_to_others(task_in(row.request, self._queue_id)) for row in rows)
+        except (InvalidJSON, msgspec.MsgspecError):
+            return False
 
     async def send(
         self, rows: list[Claimed], worker: OwnWorker | None, *, ambiguous: bool

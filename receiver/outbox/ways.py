@@ -26,12 +26,16 @@ class Role(Enum):
 
 
 class Way(Enum):
-    """The rows are left to the leader, sent as they were read, or claimed. PASS_ON gives the lead up, and claims."""
+    """The rows are left to the leader, sent as they were read, or claimed.
+
+    PASS_ON gives the lead up, and claims. HAND_OVER gives it up, and leaves the rows to the next leader.
+    """
 
     LEAVE = auto()
     UNCLAIMED = auto()
     CLAIM = auto()
     PASS_ON = auto()
+    HAND_OVER = auto()
 
 
 class Condition(NamedTuple):
@@ -43,6 +47,8 @@ class Condition(NamedTuple):
     """So many rows may go without a claim now."""
     has_own_work: bool
     """Its last batch was full, or its process has just written a row, which its own worker could start sooner."""
+    can_hand_over: bool = False
+    """The rows are all for workers with other queue names, and the next leader would get them at once."""
 
 
 def role_of(holder: int | None, session: int | None) -> Role:
@@ -69,16 +75,22 @@ class Chooser:
     def __init__(self) -> None:
         self._left: Set[str] = frozenset()
         self._look_at = 0.0
+        self._handed_over: Set[str] = frozenset()
 
     def choose(self, due: Due, role: Role, condition: Condition, now: float) -> Way:
         """Return the way for the due rows. UNCLAIMED only holds for rows that are `sent_by_one`."""
+        is_handed_over = not self._handed_over.isdisjoint(due.keys)
         if role is Role.STANDBY:
             is_overdue = self._has_leader_left_one(due.keys, now)
-            return Way.CLAIM if due.keys and (is_overdue or condition.has_own_work) else Way.LEAVE
+            is_own = condition.has_own_work and not is_handed_over
+            return Way.CLAIM if due.keys and (is_overdue or is_own) else Way.LEAVE
         if not due.keys:
             return Way.LEAVE
         if role is Role.NOBODY_LEADS:
             return Way.CLAIM
+        if condition.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
+            self._handed_over = due.keys
+            return Way.HAND_OVER
         if not condition.is_fit:
             return Way.PASS_ON
         return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM

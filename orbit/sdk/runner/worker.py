@@ -77,16 +77,24 @@ class Worker:
         """How many more tasks could start now. Safe in any thread."""
         return 0 if self._attempts is None else self._attempts.free
 
+    def leaves_to_others(self, task: SubmitTask) -> bool:
+        """Whether a task could start at once, but only in a worker that wants other handlers of the same registry."""
+        return (kind := self._kind_to_start(task)) is not None and not self._registry.wanted(kind)
+
     def offer(self, key: str, task: SubmitTask, trace: TraceContext | None) -> Future[str | None] | None:
         """Call `Submissions.offer`, unless this worker could not start the task at once anyway. Safe in any thread."""
+        is_wanted = (kind := self._kind_to_start(task)) is not None and self._registry.wanted(kind)
+        if not is_wanted or self._attempts is None or self._attempts.submissions is None:
+            return None
+        return self._attempts.submissions.offer(Submit(operation_key=key, task=to_json(task).decode(), trace=trace))
+
+    def _kind_to_start(self, task: SubmitTask) -> Capability | None:
+        """Return the task's capability, unless the registry lacks it, or the task cannot start as it is accepted."""
         kind = Capability(
             handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version
         )
-        is_served = kind in self._registry.handlers and self._registry.wanted(kind)
         must_wait = task.delay_ms or task.not_before or task.concurrency_key
-        if must_wait or not is_served or self._attempts is None or self._attempts.submissions is None:
-            return None
-        return self._attempts.submissions.offer(Submit(operation_key=key, task=to_json(task).decode(), trace=trace))
+        return None if must_wait or kind not in self._registry.handlers else kind
 
     @property
     def ended(self) -> bool:

@@ -3,6 +3,8 @@
 import asyncio
 import signal
 from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import count
 from urllib.parse import urlsplit
 
 import httpx
@@ -16,10 +18,12 @@ from receiver import App
 from receiver.app.worker import working
 from receiver.settings import load
 from receiver.testing import run_tasks
+from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import jobs
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.relays import leader
 
 APP = "tests.support.receiver.jobs:app"
 
@@ -73,6 +77,29 @@ async def test_with_queues_it_runs_only_their_tasks_but_has_all_results_and_sche
         await client.cancel_task(other.task_id)
         assert [key for key, _ in await eventually(shop.notes)] == ["other"]
         assert [one.name for one in (await client.list_schedules()).schedules] == ["jobs.nightly"]
+
+
+@pytest.mark.long
+async def test_a_task_starts_with_its_submission_in_whichever_worker_has_its_queue(variables, shop, platform_dsn):
+    """A session that is just looking at its worker takes no task, so the first try need not succeed."""
+
+    async def starts_at_once(statement):
+        await leader(shop, followers=1)
+        await shop.commit(statement(key := f"task-{next(numbers)}"))
+        ((at_once,),) = await eventually(lambda: sql(platform_dsn, query, key))
+        return at_once
+
+    numbers = count()
+    query = (
+        "SELECT started_at = tasks.created_at FROM tasks JOIN attempts USING (task_id)"
+        " WHERE operation_key = %s AND ended_at IS NOT NULL"
+    )
+    slow, default = (lambda key: jobs.call.statement(0, key=key)), (lambda key: jobs.unheard.statement(1, key=key))
+    async with work(variables, "--queues", "slow") as first:
+        await first.logged(message("working"))
+        async with work(variables, "--queues", "default"):
+            for statement in (default, slow, default, slow):
+                await eventually(partial(starts_at_once, statement))
 
 
 async def test_a_queue_that_no_task_has_is_refused(variables):

@@ -66,7 +66,7 @@ async def test_a_leader_that_cannot_have_a_task_started_passes_the_lead_on(appli
         return 503
 
     async def run_with_full_worker(relay):
-        relay.work_with(SimpleNamespace(free=0, has_backlog=False))
+        relay.work_with(SimpleNamespace(free=0, has_backlog=False, leaves_to_others=lambda _: False))
         await run(relay)
 
     async def commit_and_look():

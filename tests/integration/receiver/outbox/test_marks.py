@@ -150,7 +150,7 @@ async def test_a_task_goes_by_http_unless_the_own_worker_has_submitted_it(applic
         return future
 
     async def run_with_worker(relay):
-        relay.work_with(SimpleNamespace(free=1, has_backlog=False, offer=offer))
+        relay.work_with(SimpleNamespace(free=1, has_backlog=False, offer=offer, leaves_to_others=lambda _: False))
         await run(relay)
 
     run = Relay.run

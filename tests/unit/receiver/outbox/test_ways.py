@@ -46,3 +46,10 @@ def test_a_relay_that_stands_by_takes_over_once_the_leader_has_left_a_row_for_lo
 )
 def test_rows_that_another_name_or_queue_could_send_need_a_claim(receivers, queue_ids):
     assert sent_by_one(receivers, "own") == queue_ids
+
+
+def test_rows_for_other_workers_are_handed_over_once_and_not_taken_back_as_own_work():
+    chooser, condition = Chooser(), USUAL._replace(can_hand_over=True, has_own_work=True)
+    polls = [(Role.LEADER, "a"), (Role.STANDBY, "a"), (Role.LEADER, "a"), (Role.LEADER, "b")]
+    ways = [chooser.choose(due(key), role, condition, now=1) for role, key in polls]
+    assert ways == [Way.HAND_OVER, Way.LEAVE, Way.UNCLAIMED, Way.HAND_OVER]
