@@ -257,6 +257,8 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
                 tx, platform.wake, queue_id, before=[receipts([one.operation for one in new])], then=inquiry.questions
             )
         except DuplicateKey:
+            if len(group) > 1:  # it is not known whose key that is, so each runs again alone
+                raise
             raise Seen from None
         for command in group:
             if command.dated is not None:

@@ -304,3 +304,19 @@ async def test_what_others_submit_is_only_assigned_so_that_a_frozen_worker_cause
         task = (await other.assignment()).task
 
     assert (task.task_id, task.attempt_number, task.effect_uncertain) == (task_id, 2, False)
+
+
+async def test_a_key_that_another_relay_has_just_submitted_is_no_reason_for_a_warning(
+    resting, api, worker, monkeypatch, caplog
+):
+    async def find_too_early(_, asked):
+        return [None] * len(asked)
+
+    task, key, tally = api.task(), new_id(), resting.platform.commits.tally
+    first = await submit(worker, task, key=key)
+    before = tally.alone_after_group
+    monkeypatch.setattr("orbit.server.services.tasks.submit.find", find_too_early)
+    again, new = await asyncio.gather(submit(worker, task, key=key), submit(worker, task))
+    assert (again.task_id, again.next, tally.alone_after_group - before) == (first.task_id, None, 2)
+    assert new.task_id != first.task_id
+    assert [one.message for one in caplog.records if one.name == "orbit.mysql.group_commit"] == []
