@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
-GAP_S: Final = 0.035
+GAP_S: Final = 0.03
 """The next wait for a COMMIT begins so long after a poll, so that a busy server makes no relay spin."""
 UNDER_LOAD_S: Final = 0.25
 STANDBY_S: Final = 2 * GROUP_S
