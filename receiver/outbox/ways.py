@@ -74,7 +74,7 @@ class Chooser:
 
     def __init__(self) -> None:
         self._left: Set[str] = frozenset()
-        self._look_at = 0.0
+        self._look_at = self._pass_on_at = 0.0
         self._handed_over: Set[str] = frozenset()
 
     def choose(self, due: Due, role: Role, condition: Condition, now: float) -> Way:
@@ -92,6 +92,9 @@ class Chooser:
             self._handed_over = due.keys
             return Way.HAND_OVER
         if not condition.is_fit:
+            if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
+                return Way.CLAIM
+            self._pass_on_at = now + STANDBY_S
             return Way.PASS_ON
         return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM
 

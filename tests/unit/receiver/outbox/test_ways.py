@@ -53,3 +53,9 @@ def test_rows_for_other_workers_are_handed_over_once_and_not_taken_back_as_own_w
     polls = [(Role.LEADER, "a"), (Role.STANDBY, "a"), (Role.LEADER, "a"), (Role.LEADER, "b")]
     ways = [chooser.choose(due(key), role, condition, now=1) for role, key in polls]
     assert ways == [Way.HAND_OVER, Way.LEAVE, Way.UNCLAIMED, Way.HAND_OVER]
+
+
+def test_a_busy_leader_does_not_offer_the_lead_with_each_batch():
+    chooser, condition = Chooser(), USUAL._replace(is_fit=False)
+    ways = [chooser.choose(due("a"), Role.LEADER, condition, at * STANDBY_S) for at in (1, 1.5, 2)]
+    assert ways == [Way.PASS_ON, Way.CLAIM, Way.PASS_ON]
