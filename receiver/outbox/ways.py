@@ -92,11 +92,14 @@ class Chooser:
             self._handed_over = due.keys
             return Way.HAND_OVER
         if not condition.is_fit:
-            if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
-                return Way.CLAIM
-            self._pass_on_at = now + STANDBY_S
-            return Way.PASS_ON
+            return self._choose_while_unfit(now)
         return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM
+
+    def _choose_while_unfit(self, now: float) -> Way:
+        if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
+            return Way.CLAIM
+        self._pass_on_at = now + STANDBY_S
+        return Way.PASS_ON
 
     def _has_leader_left_one(self, keys: Set[str], now: float) -> bool:
         """A leader that works marks each row within STANDBY_S."""
