@@ -17,7 +17,10 @@ PAGE: Final = ROOT / "docs" / "benchmarks.md"
 PLOTS: Final = ROOT / "docs" / "benchmarks"
 BEGIN, END = "<!-- made by python -m bench.report -->\n", "<!-- end -->\n"
 SHOWN: Final = {
-    "application": ("beside Celery on Redis", "beside django-tasks-db", "idle, one task"),
+    "steady": tuple(
+        f"beside {peer} at {rate}/s" for peer in ("django-tasks-db", "Celery on Redis") for rate in (20, 2)
+    ),
+    "application": ("beside Celery on Redis", "beside django-tasks-db"),
     "exactly_once": ("one small argument",),
     "roundtrip": ("32 at a time, child processes", "idle, 50 ms between orders, child processes"),
     "worker": ("concurrency 8", "concurrency 32"),
@@ -27,7 +30,11 @@ SHOWN: Final = {
     "idle": ("embedded, 1 at rest",),
 }
 """The cases of each benchmark that help a user to decide. The others are for those who work on that code."""
+DETAILS: Final = frozenset({"rows examined", "reads"})
+"""The same holds for these units."""
 LOAD: Final = (
+    ("statements for a task of `steady` at 20/s, without its sender's", "steady", "values", "statements"),
+    ("COMMITs among them", "steady", "values", "commits"),
     ("statements for a task of `application`, without its sender's", "application", "values", "statements"),
     ("COMMITs among them", "application", "values", "commits"),
     ("milliseconds of MySQL's CPU time for that task, with its sender's", "application", "cpu_ms", "mysqld"),
@@ -61,7 +68,10 @@ def shown(files: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _only(file: dict[str, Any], cases: Sequence[str]) -> dict[str, Any]:
-    return file | {"results": [one for one in file["results"] if one["case"] in cases]}
+    results = [one for case in cases for one in file["results"] if one["case"] == case]
+    return file | {
+        "results": [one | {"lines": [line for line in one["lines"] if line["unit"] not in DETAILS]} for one in results]
+    }
 
 
 def lines(files: Iterable[dict[str, Any]]) -> list[Line]:

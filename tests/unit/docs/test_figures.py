@@ -23,9 +23,11 @@ class Source(NamedTuple):
 
 
 ROWS = [
+    Source("steady", ("beside Celery on Redis at 20/s",), "p50 ms to start", "Redis"),
+    Source("steady", ("beside django-tasks-db at 20/s",), "p50 ms to start", "django-tasks-db"),
+    Source("steady", ("beside django-tasks-db at 20/s",), "CPU ms", "django-tasks-db"),
     Source("application", ("beside Celery on Redis",), "tasks/s", "Redis"),
     Source("application", ("beside django-tasks-db",), "tasks/s", "django-tasks-db"),
-    Source("application", ("idle, one task",), "p50 ms", "django-tasks-db"),
     Source("roundtrip", ("idle, 50 ms between orders, child processes",), "p50 ms", "procrastinate"),
     Source("worker", ("concurrency 8", "concurrency 32"), "tasks/s", "procrastinate"),
     Source("handler", ("text",), "events/s", "SQLAlchemy"),
