@@ -62,9 +62,18 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
     return marked if quiet and _fits(marked) else result
 
 
+def is_handed_back(task_id: str, result: str) -> bool:
+    """Whether the canonical result of this task is one of `hand_back`."""
+    return result.startswith(_start_for(task_id))
+
+
+def _start_for(task_id: str) -> str:
+    return f'{{"{MARK}":"{task_id} '
+
+
 def versions_in(event: Event) -> str | None:
     """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
-    start = f'{{"{MARK}":"{event.task_id} '
+    start = _start_for(event.task_id)
     if event.result is None or not event.result.startswith(start):
         return None
     return event.result[len(start) : event.result.index('"', len(start))]

@@ -65,7 +65,7 @@ class AppGate:
     def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
         if self._app.has_function_for_success(name):
             return False
-        if result is None or not result.startswith(f'{{"{exactly_once.MARK}":"{task.task_id} '):
+        if result is None or not exactly_once.is_handed_back(task.task_id, result):
             return True
         return has_only_states(result)
 
