@@ -42,11 +42,12 @@ _BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state 
 _CHANGE: Final = "receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _OPEN: Final = "state IN ('waiting', 'refused')"
+_EACH_RECEIVER: Final = f"receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}"
 
-RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
+RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM {_EACH_RECEIVER}")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
-RECEIVERS: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
-"""The same, once for each receiver's name."""
+QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM {_EACH_RECEIVER}")
+"""A queue comes once for each name under which a receiver of it has started."""
 GROUPS: Final = sql(
     f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
 )
@@ -181,7 +182,7 @@ class Outbox:
 
     async def receivers(self) -> list[str]:
         """Return the queue of each name under which a receiver has started on this database."""
-        return [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(RECEIVERS)) or ()]
+        return [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(QUEUE_OF_EACH_RECEIVER)) or ()]
 
     async def summary(self) -> Summary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""
