@@ -183,10 +183,10 @@ class Relay:
             return 0
         if way is Way.UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
             return self._begin_unclaimed(due)
-        if way in {Way.PASS_ON, Way.HAND_OVER}:
+        if way in {Way.PASS_ON_AND_CLAIM, Way.PASS_ON_AND_LEAVE}:
             await self._marks.flush()  # or the next leader would send these rows again
             self.lead.pass_on()
-        return 0 if way is Way.HAND_OVER else await self._claim(due)
+        return 0 if way is Way.PASS_ON_AND_LEAVE else await self._claim(due)
 
     def _condition(self, due: Due) -> Condition:
         rows = [row for of_queue in due.queues.values() for row in of_queue]

@@ -28,14 +28,14 @@ class Role(Enum):
 class Way(Enum):
     """The rows are left to the leader, sent as they were read, or claimed.
 
-    PASS_ON gives the lead up, and claims. HAND_OVER gives it up, and leaves the rows to the next leader.
+    A leader can first pass the lead on. Then it claims the rows, or leaves them to the next leader.
     """
 
     LEAVE = auto()
     UNCLAIMED = auto()
     CLAIM = auto()
-    PASS_ON = auto()
-    HAND_OVER = auto()
+    PASS_ON_AND_CLAIM = auto()
+    PASS_ON_AND_LEAVE = auto()
 
 
 class Condition(NamedTuple):
@@ -90,7 +90,7 @@ class Chooser:
             return Way.CLAIM
         if condition.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
             self._handed_over = due.keys
-            return Way.HAND_OVER
+            return Way.PASS_ON_AND_LEAVE
         if not condition.is_fit:
             return self._choose_while_unfit(now)
         return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM
@@ -99,7 +99,7 @@ class Chooser:
         if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
             return Way.CLAIM
         self._pass_on_at = now + STANDBY_S
-        return Way.PASS_ON
+        return Way.PASS_ON_AND_CLAIM
 
     def _has_leader_left_one(self, keys: Set[str], now: float) -> bool:
         """A leader that works marks each row within STANDBY_S."""

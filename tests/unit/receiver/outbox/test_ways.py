@@ -22,7 +22,7 @@ def due(*keys, request=b"{}"):
         (Role.LEADER, due("a", "b"), {"most_unclaimed": 1}, Way.CLAIM),
         (Role.LEADER, due(*map(str, range(FEW))), {}, Way.CLAIM),
         (Role.LEADER, due("too large for a poll", request=b""), {}, Way.CLAIM),
-        (Role.LEADER, due("a"), {"is_fit": False}, Way.PASS_ON),
+        (Role.LEADER, due("a"), {"is_fit": False}, Way.PASS_ON_AND_CLAIM),
         (Role.LEADER, due(), {"is_fit": False}, Way.LEAVE),
         (Role.NOBODY_LEADS, due("a"), {}, Way.CLAIM),
         (Role.STANDBY, due("a"), {}, Way.LEAVE),
@@ -52,10 +52,10 @@ def test_rows_for_other_workers_are_handed_over_once_and_not_taken_back_as_own_w
     chooser, condition = Chooser(), USUAL._replace(can_hand_over=True, has_own_work=True)
     polls = [(Role.LEADER, "a"), (Role.STANDBY, "a"), (Role.LEADER, "a"), (Role.LEADER, "b")]
     ways = [chooser.choose(due(key), role, condition, now=1) for role, key in polls]
-    assert ways == [Way.HAND_OVER, Way.LEAVE, Way.UNCLAIMED, Way.HAND_OVER]
+    assert ways == [Way.PASS_ON_AND_LEAVE, Way.LEAVE, Way.UNCLAIMED, Way.PASS_ON_AND_LEAVE]
 
 
 def test_a_busy_leader_does_not_offer_the_lead_with_each_batch():
     chooser, condition = Chooser(), USUAL._replace(is_fit=False)
     ways = [chooser.choose(due("a"), Role.LEADER, condition, at * STANDBY_S) for at in (1, 1.5, 2)]
-    assert ways == [Way.PASS_ON, Way.CLAIM, Way.PASS_ON]
+    assert ways == [Way.PASS_ON_AND_CLAIM, Way.CLAIM, Way.PASS_ON_AND_CLAIM]
