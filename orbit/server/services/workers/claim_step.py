@@ -138,7 +138,7 @@ async def _lease_and_start(
     reports, backlog = iter(claim.reports), claim.session.backlog
     for row, permit in permitted:
         leased = await lease(ledger, platform, claim.session, row, permit)
-        backlog.turns.served(backlog.groups[kind_in(row)])
+        backlog.turns.served(backlog.groups[capability_for(row)])
         report_id = next(reports, None)
         if report_id and (started := await next_tasks.start(ledger, platform.limits, claim.session, leased, report_id)):
             claim.started[report_id] = started
@@ -147,14 +147,14 @@ async def _lease_and_start(
     return assigned
 
 
-def kind_in(task: TaskRow) -> Kind:
+def capability_for(task: TaskRow) -> Kind:
     """Return the capability that a task needs."""
     return task["handler"], task["handler_version"], task["payload_version"]
 
 
 def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> None:
     """Tell this node's shortlists about new tasks, which may overtake, when other transactions can see them."""
-    lines = {(kind_in(row), row["priority"]) for row in rows if row["available_at"] <= row["created_at"]}
+    lines = {(capability_for(row), row["priority"]) for row in rows if row["available_at"] <= row["created_at"]}
 
     def tell(_: Stage) -> None:
         now = asyncio.get_running_loop().time()

@@ -13,7 +13,7 @@ from msgspec import UNSET
 from orbit.server.records import instances as sql
 from orbit.server.services.workers import next_tasks
 from orbit.server.services.workers.assignments import Claimed, Permit, lease
-from orbit.server.services.workers.claim_step import kind_in
+from orbit.server.services.workers.claim_step import capability_for
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Sequence
@@ -89,7 +89,7 @@ async def hand_off(
 
 def _can_have(session: Session, task: TaskRow, ledger: Ledger) -> bool:
     in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
-    return bool(in_time) and task["concurrency_key"] is None and kind_in(task) in session.backlog.capabilities
+    return bool(in_time) and task["concurrency_key"] is None and capability_for(task) in session.backlog.capabilities
 
 
 async def recall(platform: Platform, session: Session, message_id: str) -> NextTask | None:
