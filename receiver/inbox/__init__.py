@@ -13,6 +13,7 @@ access                      helpers for SQL: read rows, page through them, and t
 queries                     read-only queries for commands and the page
 logins                      which DSN gets its user and password from Django's backend
 state                       the receiver's notes in `receiver_state`
+beat                        who runs Celery's scheduler, and its entries
 body                        no I/O: the text of a stored event, whole or pruned
 retention                   no I/O: how long tasks are kept, and how a person writes that
 names                       no I/O: the receiver's default name, and the variable of its DSN

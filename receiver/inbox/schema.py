@@ -274,6 +274,23 @@ receiver_members: Final = Table(
     **_OPTIONS,
 )
 
+receiver_beat: Final = Table(
+    "receiver_beat",
+    metadata,
+    _consumer_name(comment="定时项所属的接收用途名称"),
+    _id("queue_id", primary_key=True, comment="定时项所属队列的标识"),
+    Column("entry_id", String(64), primary_key=True, nullable=False, comment="定时项完整名称的 SHA-256，十六进制"),
+    Column("name", String(255), nullable=False, comment="定时项用于显示的名称，不含参数"),
+    Column("task", String(255), nullable=False, comment="定时项发送的 Celery 任务名称"),
+    Column("schedule", String(255), nullable=False, comment="时间表的文字描述，仅用于显示"),
+    _time("last_run_at", comment="上次运行的时间；尚未运行时为开始计时的时间，调度器时钟的 UTC"),
+    Column("runs", BIGINT(unsigned=True), nullable=False, comment="定时项已到期运行的次数"),
+    Column("error", String(255), nullable=True, comment="上次运行未能发送时的异常类名，已发送时为 NULL"),
+    _time("removed_at", nullable=True, comment="调度器不再有此定时项的时间，仍有时为 NULL，数据库时钟的 UTC"),
+    comment="Result Inbox, version 12",
+    **_OPTIONS,
+)
+
 SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
 """The expected shapes of the two tables that a receiver cannot work without."""
 
@@ -304,6 +321,9 @@ RESULTS_SHAPE: Final = {receiver_results.name: expected_shape(receiver_results)}
 JOINS_SHAPE: Final = {receiver_joins.name: expected_shape(receiver_joins)}
 MEMBERS_SHAPE: Final = {receiver_members.name: expected_shape(receiver_members)}
 """The expected shapes of the joins and their members. Without these tables, no task can wait for others."""
+
+BEAT_SHAPE: Final = {receiver_beat.name: expected_shape(receiver_beat)}
+"""The expected shape of the entries of Celery's schedule. Only `receiver work --beat` needs this table."""
 
 PLATFORM_TABLES: Final = frozenset(
     {

@@ -29,6 +29,7 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.access import sql
 from receiver.inbox.schema import (
+    BEAT_SHAPE,
     BODIES_SHAPE,
     CONTROL_SHAPE,
     FENCE_SHAPE,
@@ -98,6 +99,7 @@ STEPS: Final[tuple[Step, ...]] = (
     Step(9, "create the table receiver_results", _read("9-results.sql"), RESULTS_SHAPE),
     Step(10, "create the table receiver_joins", _read("10-joins.sql"), JOINS_SHAPE),
     Step(11, "create the table receiver_members", _read("11-members.sql"), MEMBERS_SHAPE),
+    Step(12, "create the table receiver_beat", _read("12-beat.sql"), BEAT_SHAPE),
 )
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
