@@ -111,7 +111,8 @@ class Probe:
         """Test a COMMIT: change an inbox row, change it back, and commit. Return false if there is no unlocked row.
 
         A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even while COMMITs
-        hang. This transaction waits for both, as an event's does, and leaves the tables as they were.
+        hang. This transaction waits for both, as an event's does, and leaves the tables as they were. It has no row
+        of its own, because the receiver may not delete rows.
 
         Raises NotCommitted, CommitUnconfirmed. Safe to cancel.
         """
