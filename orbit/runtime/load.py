@@ -1,4 +1,6 @@
-"""How long work that holds no slot may wait, so that it goes in groups: for a share of the time that a load has lasted.
+"""Decide how long the relay and the deliveries pause while all workers are busy, so that their work goes in groups.
+
+The pause is a share of the time for which that load has lasted.
 
 A rate cannot show load, because a chain of quick steps has a high rate too, and each wait would only slow it down. So
 the caller tells load by a fact, such as that no worker has a free slot. If a wait starves the system, that fact ends,

@@ -99,6 +99,7 @@ def _instances(kind: type, generations: Sequence[int]) -> Iterator[Any]:
     else refers to the tuple.
     """
     objects: list[Any] = []
+    # A loop would be Python code, so lazy iterators do the steps. `extend` returns None, which `filter` drops.
     fill: Iterator[Any] = filter(None, map(objects.extend, map(gc.get_objects, generations)))
     choose = compress(objects, map(is_, map(type, objects), repeat(kind)))
     # The list also contains itself. Unless it is cleared, that cycle keeps every object alive until a collection.

@@ -83,13 +83,19 @@ def _types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | No
                 yield at, nearest
 
 
+def _possible_aliases(words: Sequence[str], at: int) -> Sequence[str]:
+    """Return the words that can be an alias of the table at this position, as in `orders o` and `orders AS o`."""
+    following = words[at + 1 : at + 3]
+    return following if "as" in following[:1] else following[:1]
+
+
 def _columns(words: Sequence[str], tables: Tables) -> list[str | None]:
     """Return, for each word, the type of the date or time column that it names, or None.
 
     A column name without a table is looked up in the statement's tables, in the order in which they appear.
     """
     named = [(at, tables[word]) for at, word in enumerate(words) if word in tables]
-    aliases = {word: table for at, table in named for word in words[at + 1 : at + 2 + ("as" in words[at : at + 2])]}
+    aliases = {word: table for at, table in named for word in _possible_aliases(words, at)}
     owners, anywhere = {**tables, **aliases}, ChainMap(*(dict(table) for _, table in named))
     kinds = (
         (owners.get(words[at - 2], anywhere) if words[at - 1] == "." else anywhere).get(word)

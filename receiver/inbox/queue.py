@@ -299,7 +299,8 @@ class InboxQueue:
                 one.short_try = not one.low_priority and suspects != {one.event.event_id}
         results = []
         for one in group:
-            suspect = len(suspects) * (one.event.event_id in suspects) if suspects else None
+            in_failed_call = len(suspects) if one.event.event_id in suspects else 0
+            suspect = in_failed_call if suspects else None
             results.append(TryResult(error, len(group), suspect, one.event.task_id in later))
         self._decide(group, results)
         self._end_waits()  # if an outage has begun, no other event is tried

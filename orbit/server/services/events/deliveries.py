@@ -167,7 +167,8 @@ async def claim(
         others = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
         retries: list[int] = []
         more_retries = bool(found[sql.DUE])
-        # HOLDS_LOST takes a retry in a late attempt for a lost one, so a stream of retries would keep these waiting.
+        # No retry is sent while a lost delivery is held back. HOLDS_LOST cannot tell a retry in a late attempt from a
+        # lost delivery, so a consumer that always had such a retry would never get the lost one.
         if more_retries and lost == found[sql.LOST]:
             entering = len(set(others).intersection(untried))
             most = retries_allowed(retry_room, places, window=window, others=len(others), entering=entering)
