@@ -18,6 +18,7 @@ outbox/             the tasks that an application commits, and the relay that su
 embedded/           an Orbit in the same database, whose node is a child process
 setup/              the tables, the subscription, and the checks before the first event
 settings            the environment variables
+encryption/         the keys and the cipher for encrypted tasks
 handler/            the user's function, and the SQLAlchemy objects that it gets
 inbox/              the schema, the one transaction over the inbox and the views, and the queue in front of it
 

@@ -23,6 +23,7 @@ gets django-celery-results, and its samples say so.
 from __future__ import annotations
 
 import json
+import secrets
 import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager
@@ -156,6 +157,9 @@ def measure(run: Run) -> None:
     _compare(run, {"200 kinds": RATE}, sides, warm_up=200)
     sides = {"result backend": partial(one, backend=OUR_BACKEND), "none": one}
     _compare(run, {"a result backend": RATE}, sides, seconds=LONG_S)
+    with_backend = partial(one, backend=OUR_BACKEND)
+    sides = {"encrypted": partial(with_backend, encrypted=True), "plain": with_backend}
+    _compare(run, {"encryption": RATE}, sides, seconds=LONG_S)
     sides = {
         "result backend": partial(one, backend=OUR_BACKEND, django=True),
         "django-celery-results": partial(one, backend=THEIR_BACKEND),
@@ -186,13 +190,21 @@ def _compare(
 
 @contextmanager
 def ours(
-    run: Run, *, workers: int = 1, kinds: int = KINDS, backend: str | None = None, django: bool = False
+    run: Run,
+    *,
+    workers: int = 1,
+    kinds: int = KINDS,
+    backend: str | None = None,
+    django: bool = False,
+    encrypted: bool = False,
 ) -> Iterator[Running]:
     """Run an embedded Orbit with its workers and its sender."""
     with running_embedded(run) as system, ExitStack() as stack:
         system.environ["BENCH_KINDS"] = str(kinds)
         if backend is not None:
             system.environ["CELERY_RESULT_BACKEND"] = backend
+        if encrypted:
+            system.environ |= {"RECEIVER_ENCRYPTION_KEYS": secrets.token_urlsafe(32), "RECEIVER_ENCRYPT_ALL": "1"}
         if django or backend == THEIR_BACKEND:
             system.environ["DJANGO_SETTINGS_MODULE"] = "bench.agents.flows_settings"
             manage(system, "migrate")

@@ -11,6 +11,7 @@ result, trace         the canonical text of a result, and the trace context of a
 backoff, retry        the pause before the next connection, and that before a task's next attempt
 schemas               the published JSON Schemas
 celery, celery_names  what pages and commands read in the tasks of Celery, and the names of these tasks in Orbit
+encrypted             what can be known of an encrypted task without its key
 assignment_v1, attempt_v1, event, history_v1, http_v1, worker_v1  import paths for programs of an earlier release
 
 This code does no I/O and reads no clock. Client, server, receiver and the tests' fake peers all use it, so each rule of

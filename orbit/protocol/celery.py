@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from orbit.protocol.celery_names import CARRIERS
+from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryCall, CeleryFailure
 from orbit.protocol.http.tasks import TaskState, Uncommitted
@@ -99,6 +100,8 @@ def without_end(result: str) -> str | None:
         members = msgspec.json.decode(result, type=dict[str, msgspec.Raw])
     except (msgspec.MsgspecError, RecursionError):
         return None
+    if ENCRYPTED in members:
+        return f'"{ENCRYPTED}"'
     own = {name: one for name, one in members.items() if name not in _OF_END}
     return msgspec.json.encode(own.get("value", own)).decode() if own else None
 
@@ -144,7 +147,8 @@ def with_arguments_of(first: CeleryCall, retry: CeleryCall) -> CeleryCall:
 def failure_in_result(task_id: str, result: str) -> CeleryFailure | None:
     """Read the result of an attempt that has not succeeded."""
     details = _parse(result)
-    return _failure(task_id, details.get("exception"), details.get("message"), details.get("traceback"))
+    message = ENCRYPTED if ENCRYPTED in details else details.get("message")
+    return _failure(task_id, details.get("exception"), message, details.get("traceback"))
 
 
 def failure_in_announcement(task_id: str, payload: str) -> CeleryFailure | None:

@@ -10,8 +10,8 @@ import re
 from typing import Final
 
 COMMANDS: Final = (
-    "bind|completion|consume|demo|dismiss|doctor|init|migrate|outbox|prune|quarantine|rebuild-view|replay|reprocess"
-    "|show|status|tail|tasks|verify|work"
+    "bind|completion|consume|demo|dismiss|doctor|init|make-key|migrate|outbox|prune|quarantine|rebuild-view|replay"
+    "|reprocess|show|status|tail|tasks|verify|work"
 )
 ORBIT_COMMANDS: Final = "queue|schedule|sub|task"
 """The commands of `orbit` that find Orbit by the receiver's settings."""

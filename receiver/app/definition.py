@@ -23,11 +23,12 @@ from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
-from receiver.app import exactly_once
+from receiver.app import encrypted, exactly_once
 from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
+from receiver.encryption.keys import configured_keys
 from receiver.flows.end import carried_by, has_end, without_end
 from receiver.handler.router import OTHERS, NoRoute, Router
 from receiver.inbox.names import DEFAULT_NAME
@@ -107,6 +108,7 @@ class App(Router, WorkerRunner):
         self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], Function] = {}
         self._celery_names: set[str] = set()
+        self._keyed = encrypted.KeyedHandlers()
         self._on_resolved: dict[str, Function] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
@@ -149,10 +151,11 @@ class App(Router, WorkerRunner):
         return {one: name for one, name in names.items() if name is not None}
 
     def discover(self) -> None:
-        """Add the tasks of other frameworks, such as those of a Celery app. Raises SettingsError."""
+        """Add the tasks of other frameworks, and the handlers for encrypted calls. Raises SettingsError."""
         if not self._registry.in_use:
             for extension in EXTENSIONS:
                 extension.add_tasks(self)
+            self._keyed.add_missing()
 
     def _takes(self, capability: Capability) -> bool:
         name = self._queue_of.get(capability, DEFAULT_QUEUE)
@@ -177,6 +180,7 @@ class App(Router, WorkerRunner):
         The options are the defaults of `submit`. With `cron` or `every_s`, `receiver work` declares a schedule.
         `retry_on` has the exceptions that mean a certain failure, which may be retried. `queue_name` is for `queues`.
         With `exactly_once`, the function runs as the result function, and a parameter `tx` gets the transaction.
+        With `encrypted`, its payload and its result are only stored encrypted.
         Raises InvalidConfiguration, InvalidRequest and TypeError, which say what to change.
         """
         if not isinstance(typing.cast("object", name), str):
@@ -193,11 +197,20 @@ class App(Router, WorkerRunner):
     def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
         """Add a task that has exactly these options."""
         task: Task[Any, Any, Any] = Task(self, name, function, options)
-        self.add_handler(task.handler, task.queue_name)
-        if task.body is not None:
-            self.add_body(name, exactly_once.versions_of(task.handler), task.body)
+
+        def add(handler: RegisteredHandler, body: Function | None) -> None:
+            self.add_handler(handler, task.queue_name)
+            if body is not None:
+                self.add_body(name, exactly_once.versions_of(handler), body)
+
+        add(task.handler, task.body)
+        self.for_each_key(lambda key_id: add(*task.for_key(key_id)))
         self.tasks.append(task)
         return task
+
+    def for_each_key(self, add_handler: Callable[[str], None]) -> None:
+        """Have `discover` call a function once with the id of each encryption key. Not for applications."""
+        self._keyed.note(add_handler)
 
     def add_handler(self, handler: RegisteredHandler, queue_name: str | None) -> None:
         """Let workers of a queue, or of all, run a handler. Not for applications. Raises InvalidConfiguration."""
@@ -205,7 +218,8 @@ class App(Router, WorkerRunner):
         if len(self._registry.handlers) == CAPABILITIES_MAX:
             problem = f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task"
             of_queues = "; each of Celery's queues takes four of them, or six with receiver.celery:Backend"
-            raise InvalidConfiguration(problem + ("" if self.celery is None else of_queues))
+            of_keys = "; each encryption key takes all of them once more" if configured_keys() else ""
+            raise InvalidConfiguration(problem + ("" if self.celery is None else of_queues) + of_keys)
         self._registry.add(handler)
         self._queue_of[handler.capability] = queue_name
         self._expect(name)

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.protocol.json.decoding import Decoder, path_of
+from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.limits import Limits
 from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
-from orbit.sdk.runner.handlers import WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app import encrypted
 from receiver.handler.function import Function
 
 if TYPE_CHECKING:
@@ -37,7 +37,9 @@ CELERY: Final = "celery"
 """The versions of every payload that is a message of Celery."""
 CELERY_WITH_END: Final = "celery-body"
 """These versions mark a message whose end commits with its body. No receiver of 0.6.0 takes it."""
-CELERY_BODIES: Final = (CELERY, CELERY_WITH_END)
+CELERY_ENCRYPTED: Final = "celery-encrypted"
+"""These mean the same as CELERY, but keep an encrypted message from those receivers too."""
+CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
 MARK: Final = "$exactly_once"
 """It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""
@@ -69,6 +71,11 @@ def is_handed_back(task_id: str, result: str) -> bool:
 
 def _start_for(task_id: str) -> str:
     return f'{{"{MARK}":"{task_id} '
+
+
+def is_marked(task_id: str, value: object) -> bool:
+    """Whether a worker's value is one of `hand_back`."""
+    return isinstance(value, dict) and str(value.get(MARK)).startswith(task_id)
 
 
 def versions_in(event: Event) -> str | None:
@@ -137,10 +144,7 @@ def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
-        try:
-            typed.read(bytes(payload), context.labels)
-        except msgspec.ValidationError as error:
-            raise WorkerFailure("INVALID_PAYLOAD", details={"at": path_of(error)}) from None
+        encrypted.read(typed, bytes(payload), context.labels)
         return hand_back(context.task_id, versions_of(typed), payload)
 
     return dataclasses.replace(
@@ -162,7 +166,8 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Fu
     def call(tx: object, event: Event) -> object:
         enter_task(event.task_id, event.handler, event.labels)
         bound = signature.bind_partial()
-        bound.arguments.update({name: typed.read(payload_in(event), event.labels) for name in names})
+        payload = encrypted.plain_payload(typed.capability.handler_version, payload_in(event))
+        bound.arguments.update({name: typed.read(payload, event.labels) for name in names})
         if "tx" in signature.parameters:
             bound.arguments["tx"] = tx
         result = body(*bound.args, **bound.kwargs)

@@ -36,7 +36,7 @@ _TIMES: Final = ("cron", "every_s")
 _TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
 _OF_SCHEDULE: Final = (*_TIMING, "payload")
 _STARTS: Final = frozenset({"delay_s", "not_before"})
-_OF_WORKER: Final = ("queue_name", "retry_on", "exactly_once")
+_OF_WORKER: Final = ("queue_name", "retry_on", "exactly_once", "encrypted")
 _NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id", "exactly_once", *after.OPTIONS})
 
 
@@ -45,6 +45,7 @@ class TaskDefaults(Options, total=False):
 
     queue_name: str | Enum | None
     retry_on: type[Exception] | Iterable[type[Exception]] | None
+    encrypted: bool | None
 
 
 class TaskOptions(TaskDefaults, total=False):

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from enum import Enum
 from typing import Final
 
+from orbit.protocol.encrypted import plain_version
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
 
@@ -49,6 +50,7 @@ def version_of(queue_name: str) -> str:
 
 def name_in_version(version: str) -> str | None:
     """Return the queue whose name `version_of` has written out, or None."""
+    version = plain_version(version)
     return version.removeprefix("queue.") if version.startswith("queue.") else None
 
 

@@ -10,12 +10,14 @@ from msgspec import UNSET
 
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
-from receiver.app import exactly_once
+from receiver.app import encrypted, exactly_once
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
 from receiver.app.queues import queue_name_of
 from receiver.app.results import checking_result
 from receiver.app.retries import classes_of, retrying
 from receiver.app.signatures import check_payload, handler_of, marking_none, result_decoder, result_readers, with_result
+from receiver.encryption.keys import configured_keys, is_wanted
+from receiver.flows.end import without_end
 from receiver.handler.router import STATES
 from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
@@ -32,8 +34,10 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
     from orbit.protocol.json.decoding import Decoder
+    from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.app.definition import App
     from receiver.app.options import TaskOptions
+    from receiver.handler.function import Function
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.request import Options
@@ -72,27 +76,46 @@ class Task(Generic[T, R, F]):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
         shown = exactly_once.without_tx(function) if self.exactly_once else function
         self._typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
-        checking = checking_result(self._typed, cache(self._result_readers))
-        self.handler = exactly_once.handing_back(self._typed) if self.exactly_once else retrying(checking, retry_on)
-        """The function in the form that a worker calls."""
-        self.body = exactly_once.as_result_function(function, self._typed) if self.exactly_once else None
-        """With `exactly_once`, the function in the form that a receiver calls."""
+        self._retry_on = retry_on
+        self.handler, self.body = self._forms_for(self._typed)
+        """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""
         self._defaults = defaults_of(name, options)
         self._check_exactly_once(options)
-        self.schedule = schedule_of(name, self._typed, options)
-        """The keyword arguments of `OrbitClient.schedule`, or None if the task has no schedule."""
-        if self.schedule and options.get("payload", UNSET) is None:
-            self.schedule |= marking_none(self._typed, cast("Options", self.schedule))
+        self._encrypted = options.get("encrypted")
+        if self._encrypted is not None:
+            is_wanted(name, self._encrypted)  # only for its check
+        self._schedule = schedule_of(name, self._typed, options)
+        if self._schedule and options.get("payload", UNSET) is None:
+            self._schedule |= marking_none(self._typed, cast("Options", self._schedule))
         self.ends_schedule = ends_schedule(options)
         """Whether `receiver work` deletes a schedule of this name."""
+
+    @property
+    def schedule(self) -> dict[str, Any] | None:
+        """The keyword arguments of `OrbitClient.schedule`, or None without a schedule. Raises InvalidConfiguration."""
+        is_encrypted = self._schedule is not None and is_wanted(self.name, self._encrypted)
+        return encrypted.schedule(self._schedule) if self._schedule and is_encrypted else self._schedule
+
+    @schedule.setter
+    def schedule(self, arguments: dict[str, Any] | None) -> None:
+        self._schedule = arguments
+
+    def for_key(self, key_id: str) -> tuple[RegisteredHandler, Function | None]:
+        """Return `handler` and `body` for the calls that this key has encrypted. Not for applications."""
+        handler, body = self._forms_for(encrypted.for_key(self._typed, key_id))
+        return (handler if self.exactly_once else encrypted.decrypting(handler)), body
+
+    def _forms_for(self, typed: RegisteredHandler) -> tuple[RegisteredHandler, Function | None]:
+        if self.exactly_once:
+            return exactly_once.handing_back(typed), exactly_once.as_result_function(self._function, typed)
+        return retrying(checking_result(typed, cache(self._result_readers)), self._retry_on), None
 
     def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        payload, options = self._checked(payload, options)
-        key = key_for(self.name) if key is None else key
+        payload, key, options = self._prepared(payload, key, options)
         self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
@@ -105,8 +128,7 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        payload, options = self._checked(payload, options)
-        key = key_for(self.name) if key is None else key
+        payload, key, options = self._prepared(payload, key, options)
         row = by_payload(row_of(self.name, payload, key, options), key)
         from receiver.outbox.statement import statement_of  # a process that submits with Django needs no SQLAlchemy
 
@@ -170,8 +192,8 @@ class Task(Generic[T, R, F]):
         self._route(set(STATES) - {"SUCCEEDED"}, function)
         return function
 
-    def _checked(self, payload: Any, given: Options) -> tuple[Any, Options]:
-        """Check a submission, and return its payload and all its options."""
+    def _prepared(self, payload: Any, key: str | None, given: Options) -> tuple[Any, str, Options]:
+        """Check a submission, and return its payload as it is stored, its key, and all its options."""
         options = merged(self._defaults, given)  # first, because a payload's fields are often passed as options
         if payload is None:
             options = marking_none(self._typed, options)
@@ -179,9 +201,14 @@ class Task(Generic[T, R, F]):
             payload = None
         check_payload(self.name, self._typed, payload)
         self._check_exactly_once(options)
+        key = key_for(self.name) if key is None else key
+        typed = self._typed
+        if is_wanted(self.name, self._encrypted):
+            payload, options = encrypted.submission(self.name, payload, str(plain(key)), options)
+            typed = encrypted.for_key(typed, configured_keys()[0].id)
         if self.exactly_once:
-            exactly_once.check_fits(self.name, exactly_once.versions_of(self._typed), payload)
-        return payload, options
+            exactly_once.check_fits(self.name, exactly_once.versions_of(typed), payload)
+        return payload, key, options
 
     def _result_readers(self) -> list[Decoder]:
         """All versions of a name share their result functions."""
@@ -212,8 +239,11 @@ class Task(Generic[T, R, F]):
 
         return execute(PROGRESS, wanted)
 
+    def _decode(self, event: Event) -> R:
+        return self._decoder(without_end(event).result)
+
     @cached_property
-    def _decode(self) -> Callable[[str], R]:
+    def _decoder(self) -> Callable[[str | None], R]:
         return (lambda _: cast("R", None)) if self.exactly_once else result_decoder(self._function)
 
     def _route(self, states: set[str], function: Callable[..., Any]) -> None:

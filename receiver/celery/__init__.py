@@ -13,6 +13,7 @@ in_tests       tells a project whose tests expect a broker in memory what to set
 uncommitted    warns of a task that `joining` has lost
 messages       a message as a task of Orbit, and back
 envelope       leaves the unused members out of a stored message
+encrypted      decides which messages are encrypted, and stores them so
 steps          recognises a step that Celery publishes again
 failures       what the exception of an exactly_once body means
 values         carries such a body's return value to its announcement

@@ -22,7 +22,7 @@ from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
 
-from receiver.celery import alone, chords, collecting
+from receiver.celery import alone, chords, collecting, encrypted
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import MESSAGE_BYTES
 from receiver.flows import results
@@ -101,7 +101,8 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         collector = collecting.current()
         is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
         secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
-        return State(stored_id(task_id), stored_id(state), results.content_of(serialized), self._expires_s, secondhand)
+        content = results.content_of(serialized, is_encrypted=encrypted.is_state_encrypted())
+        return State(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 
     @property
     def _expires_s(self) -> int:
@@ -155,6 +156,8 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
 
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
+        if results.has_ciphertext(content):
+            encrypted.note_decrypted()
         meta: dict[str, Any] = self.decode_result(results.serialized_in(content))
         return meta
 

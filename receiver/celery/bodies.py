@@ -12,7 +12,7 @@ from msgspec import Raw
 from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from receiver.celery import alone, large, outages, writing
-from receiver.celery.messages import STORED, announcement, message_in
+from receiver.celery.messages import STORED, announcement, stored_in
 
 Handler: TypeAlias = Callable[[Raw, TaskContext], object]
 
@@ -25,7 +25,7 @@ def running(run: Handler) -> Handler:
     """Return a handler for references, which calls `run` with the whole payload."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
-        reference = message_in(bytes(payload))
+        reference = stored_in(bytes(payload))
         text = _read(reference[STORED], context)
         if text is None:
             # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
@@ -41,9 +41,9 @@ def announcing(announce: Handler) -> Handler:
     """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
-        reference = message_in(bytes(payload))
+        reference = stored_in(bytes(payload))
         text = _read(reference[STORED], context)
-        message = large.without_arguments(reference) if text is None else message_in(text)
+        message = large.without_arguments(reference) if text is None else stored_in(text)
         message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
         return announce(Raw(json.dumps(message).encode()), context)
 

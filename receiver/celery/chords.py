@@ -18,8 +18,9 @@ from celery.result import ResultSet
 from celery.utils.log import get_logger
 from kombu.exceptions import DecodeError, OperationalError
 
+from orbit.protocol.encrypted import ENCRYPTED
 from orbit.sdk.runner.handlers import WorkerFailure
-from receiver.celery import alone, failures, first_sent, steps, unlock, values, writing
+from receiver.celery import alone, encrypted, failures, first_sent, steps, unlock, values, writing
 from receiver.celery.messages import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.transactional import is_transactional
 from receiver.flows import chords, results
@@ -65,6 +66,8 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         "request": unlock.request_for(celery, group_id, callback),
     }
     about = {"headers": {"task": _first_name(callback), "id": callback_id}, **first_sent.members_for(headers, step_id)}
+    if encrypted.is_needed(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
+        about[ENCRYPTED] = True
     task = for_any_worker(about, end, key)
     row, parts = writing.rows_of(task)
     if (collector := writing.collector_for(headers, joins=joins)) is not None:

@@ -24,6 +24,24 @@ _DEFAULT_HEADERS: Final = {
     "stamped_headers": None,
 }
 
+DESCRIBING_HEADERS: Final = (
+    "task",
+    "id",
+    "shadow",
+    "retries",
+    "eta",
+    "expires",
+    "stamps",
+    "stamped_headers",
+    "root_id",
+    "parent_id",
+    "group",
+    "ignore_result",
+)
+"""What pages and workers read of a message that is stored elsewhere, or is encrypted."""
+NO_STEPS: Final = "no_steps"
+"""The member by which an encrypted message says that nothing follows it."""
+
 # A body is the list of the arguments, the keyword arguments and the further steps. These are two ways for it to end.
 _NULL_STEPS: Final = ', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
 _EMPTY_STEPS: Final = ", {}]"
@@ -46,7 +64,7 @@ def with_defaults(message: Message) -> Message:
 
 def may_have_steps(message: Message) -> bool:
     """Whether a chain, a link or a chord can follow a stored message. Only one in JSON can tell that none does."""
-    return not str(message.get("body")).endswith(_EMPTY_STEPS)
+    return not (NO_STEPS in message or str(message.get("body")).endswith(_EMPTY_STEPS))
 
 
 def _replace_steps(message: Message, old: str, new: str) -> Message:

@@ -14,6 +14,7 @@ from celery.utils.time import maybe_make_aware
 from kombu.utils import json
 
 from orbit.runtime.exceptions import class_name, portable_line
+from receiver.celery import encrypted
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.attempts import GivingUp, Retrying
 
@@ -40,7 +41,9 @@ def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
     if isinstance(error, Reject) and error.requeue and delivered:
         return Retrying(error, REQUEUE_PAUSE_S)
     if not isinstance(error, Retry):
-        return GivingUp(error, end_of(error)) if delivered and _is_final(error, task) else error
+        if not (delivered and _is_final(error, task)):
+            return error
+        return GivingUp(error, encrypted.stored_end(end_of(error)) if encrypted.is_running() else end_of(error))
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
         return NotAllowed(_OTHER_ARGUMENTS)
     reason = error.exc if isinstance(error.exc, Exception) else error

@@ -20,7 +20,7 @@ from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery import envelope, first_sent, revoking
-from receiver.celery.messages import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, message_in
+from receiver.celery.messages import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, stored_in
 from receiver.celery.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
 from receiver.outbox.revocations import REVOKED
@@ -73,7 +73,7 @@ class CeleryGate(AppGate):
     def active(self) -> list[Active]:
         """Return the running tasks."""
         return [
-            Active(message_in(strict.canonical(one.task.payload)), call.pid, one.started_at)
+            Active(stored_in(strict.canonical(one.task.payload)), call.pid, one.started_at)
             for call, one in self._running.copy().items()
         ]
 

@@ -13,10 +13,11 @@ from kombu.utils import json
 from msgspec import Raw
 
 from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.encrypted import version_with
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
-from receiver.celery import first_sent
-from receiver.celery.messages import ANNOUNCE, LARGE, LARGE_ANNOUNCE, STORED, Submission, message_in
+from receiver.celery import encrypted, envelope, first_sent
+from receiver.celery.messages import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, STORED, Submission, stored_in
 from receiver.flows.results import UNUSED_PIECES_S
 
 if TYPE_CHECKING:
@@ -39,21 +40,6 @@ _INSERT: Final = (
     " AS new ON DUPLICATE KEY UPDATE written_at = new.written_at"
 )
 
-# An application's own headers can have any size, so a reference has only these.
-_KEPT_HEADERS: Final = (
-    "task",
-    "id",
-    "shadow",
-    "retries",
-    "eta",
-    "expires",
-    "stamps",
-    "stamped_headers",
-    "root_id",
-    "parent_id",
-    "group",
-    "ignore_result",
-)
 _SHORTENED_HEADERS: Final = ("argsrepr", "kwargsrepr")
 _SHORTENED_LENGTH: Final = 1024
 
@@ -71,9 +57,10 @@ def digest_of(key: str, text: bytes) -> str:
 def by_reference(task: Submission) -> Submission:
     """Return the task that Orbit gets instead of a large one."""
     text = bytes(task.payload)
-    message = message_in(text)
+    message = stored_in(text)
     headers = message["headers"]
-    kept = {name: headers[name] for name in _KEPT_HEADERS if name in headers}
+    # An application's own headers can have any size, so a reference has only these.
+    kept = {name: headers[name] for name in envelope.DESCRIBING_HEADERS if name in headers}
     shortened = {name: headers[name][:_SHORTENED_LENGTH] for name in _SHORTENED_HEADERS if name in headers}
     reference = {
         "headers": kept | shortened,
@@ -84,7 +71,11 @@ def by_reference(task: Submission) -> Submission:
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
-    changed: Options = {"labels": labels, "version": task.options.get("version") or version_of(message["queue"])}
+    if (key_id := encrypted.key_id_for(message)) is not None:
+        reference[encrypted.KEY_ID] = key_id
+    is_shared = task.handler in {ANNOUNCE, CARRIER}
+    version = task.options["version"] if is_shared else version_with(key_id, version_of(message["queue"]))
+    changed: Options = {"labels": labels, "version": version}
     handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
     return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
 

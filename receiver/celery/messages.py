@@ -7,6 +7,7 @@ import re
 from base64 import b64decode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from celery.app.routes import MapRoute, Router
@@ -18,10 +19,13 @@ from kombu.utils import json
 from msgspec import Raw
 
 from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
-from receiver.celery import envelope, steps, values
+from receiver.celery import encrypted, envelope, steps, values
+from receiver.encryption.cipher import digests_of
+from receiver.encryption.messages import ciphertext_in, decrypted
 from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
 
@@ -96,16 +100,24 @@ def _called(message: Message) -> str:
     return str(name)
 
 
-def message_in(payload: bytes) -> Message:
-    """Return the message that is a task's payload."""
+def stored_in(payload: bytes) -> Message:
+    """Return the message that is a task's payload. Of an encrypted one, only the outline can be read."""
     message: Message = json.loads(payload)
     return message
 
 
+def message_in(payload: bytes) -> Message:
+    """Like `stored_in`, but decrypt the message. Raises what `decrypt` raises."""
+    return decrypted(stored_in(payload), json.loads)
+
+
 def submission(celery: Any, message: Message) -> Submission:
-    """Return the task for a message. Raises InvalidRequest."""
+    """Return the task for a message. Raises InvalidRequest, and InvalidConfiguration if it lacks a key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
+    carried = partial(_carried, celery, message)
+    if encrypted.is_needed(celery, headers["task"], message["properties"].get(ENCRYPTED), carried):
+        message = message | {ENCRYPTED: True}
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
     task = celery.tasks.get(headers["task"])
@@ -125,9 +137,24 @@ def submission(celery: Any, message: Message) -> Submission:
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
-        versions = exactly_once.CELERY_WITH_END if _has_backend(celery) else exactly_once.CELERY
-        exactly_once.check_fits(made.handler, versions, made.payload)
+        exactly_once.check_fits(made.handler, body_mark(message, commits_end=_has_backend(celery)), made.payload)
     return made
+
+
+def body_mark(message: Message, *, commits_end: bool) -> str:
+    """Return the versions with which a worker hands a message back for its `exactly_once` body."""
+    if commits_end:
+        return exactly_once.CELERY_WITH_END
+    return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
+
+
+def _carried(celery: Any, message: Message) -> object:
+    """Return the arguments and further steps of a message, unless no encrypted signature can be among them."""
+    is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
+    if is_text and '"options"' not in message["body"]:
+        return None
+    has_option = is_text and f'"{ENCRYPTED}"' in message["body"]
+    return _own_payload(message) if has_option or encrypted.is_in_use(celery) else None
 
 
 def _has_backend(celery: Any) -> bool:
@@ -162,7 +189,7 @@ def announcement(message: Message, **end: object) -> Submission:
 
 def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
     """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
-    return _announcement(message_in(payload), end, derived_key(f"discard of {event_id}"))
+    return _announcement(stored_in(payload), end, derived_key(f"discard of {event_id}"))
 
 
 def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
@@ -179,13 +206,17 @@ def backend_version_of(queue: str) -> str:
 
 def for_backend(made: Submission, queue: str) -> Submission:
     """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
-    return made._replace(options=made.options | {"version": backend_version_of(queue)})
+    return _with_version(made, backend_version_of(queue))
 
 
 def for_any_worker(about: Message, end: Mapping[str, object], key: str) -> Submission:
     """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
-    made = _announcement(about | {"queue": ANY_WORKER}, end, key)
-    return made._replace(options=made.options | {"version": ANY_WORKER})
+    return _with_version(_announcement(about | {"queue": ANY_WORKER}, end, key), ANY_WORKER)
+
+
+def _with_version(made: Submission, version: str) -> Submission:
+    key_id = key_id_in(made.options["version"])
+    return made._replace(options=made.options | {"version": version_with(key_id, version)})
 
 
 def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
@@ -209,21 +240,26 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
     common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
     if shared_name:
         labels[TASK_LABEL] = name
-        common["version"] = version_of(message["queue"])
     if isinstance(key, DerivedKey):
-        labels[DIGEST_LABEL] = hashlib.sha256(_lasting_part(message).encode()).hexdigest()
-    payload = Raw(json.dumps(message, separators=(",", ":")).encode())
+        lasting = _lasting_part(message).encode()
+        is_secret = message.get(ENCRYPTED) is True
+        labels[DIGEST_LABEL] = digests_of(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
+    stored = encrypted.stored(message)
+    version = version_of(message["queue"]) if shared_name else "v1"
+    common["version"] = version_with(encrypted.key_id_for(stored), version)
+    payload = Raw(json.dumps(stored, separators=(",", ":")).encode())
     return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
 
 
 def _lasting_part(message: Message) -> str:
     """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
     end = message.get("end")
-    if message["headers"]["task"] == steps.UNLOCK or (end and end.keys() & {"error", "chord"}):
+    if message["headers"]["task"] == steps.UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
         return ""  # what waits for a chord only has ids, and an error only says that the task is given up
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
         end = {name: one for name, one in end.items() if name != values.EXACT}
-        if "key" in end:  # it names the task, whose message a restore may have removed since
+        # A key names the task, whose message a restore may have removed since. An outline has no arguments.
+        if "key" in end or ciphertext_in(message):
             return _ADDRESS.sub(">", ascii(end))
     arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
     return _ADDRESS.sub(">", ascii((arguments, end)))

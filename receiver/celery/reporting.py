@@ -11,8 +11,11 @@ from msgspec import Raw
 from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.celery import collecting, large, packing, writing
+from receiver.app.encrypted import members_for, members_for_failure
+from receiver.app.exactly_once import is_marked
+from receiver.celery import collecting, encrypted, large, packing, writing
 from receiver.celery.running import NON_FINAL_CODES
+from receiver.encryption.cipher import length_for
 from receiver.flows.end import End, result_with
 
 if TYPE_CHECKING:
@@ -41,10 +44,10 @@ def with_end(
             # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
             # further attempts, and its retry is one.
             return result_with(_written(collector, headers, packing.ROOM), context.task_id, continued=True)
-        if not collector.is_empty:
+        if encrypted.is_running() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise
-    if collector.is_empty:
+    if collector.is_empty and (is_marked(context.task_id, value) or not encrypted.is_running()):
         return value
     try:  # inside a list, because it will be one level deeper
         text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
@@ -54,6 +57,9 @@ def with_end(
         text = b""
     if len(text) > packing.ROOM // 4 and not keeps_value:
         text = b""
+    if text and encrypted.is_running():
+        end = _written(collector, headers, packing.ROOM - length_for(len(text)))
+        return result_with(end, context.task_id, **members_for(text))
     end = _written(collector, headers, packing.ROOM - len(text))
     return result_with(end, context.task_id, **({"value": Raw(text)} if text else {}))
 
@@ -62,10 +68,12 @@ def _add_to_failure(
     stop: WorkerFailure | WorkerCancelled, collector: Collector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
     end = _written(collector, headers, packing.ROOM)
+    if encrypted.is_running():
+        stop.details = members_for_failure(stop.details)
     has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
     if not context.effect_uncertain:
         stop.details = result_with(end, context.task_id, **stop.details or {})
-    elif not has_next_attempt:
+    elif not (has_next_attempt or collector.is_empty):
         # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
         states = [msgspec.structs.replace(one, secondhand=True) for one in end.states]
         writing.write(packing.carrier(msgspec.structs.replace(end, states=states), headers))

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery.app import trace
 from kombu.exceptions import EncodeError
-from kombu.utils import json
 from msgspec import Raw
 
 from orbit.protocol.celery_names import name_of
@@ -23,9 +22,21 @@ from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import NotFound
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
+from receiver.app.encrypted import encrypting_failures, for_key, result_for
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import announcing, backend, bodies, django_results, failures, outages, packing, revoking, writing
+from receiver.celery import (
+    announcing,
+    backend,
+    bodies,
+    django_results,
+    encrypted,
+    failures,
+    outages,
+    packing,
+    revoking,
+    writing,
+)
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.collecting import Collector
 from receiver.celery.gate import CeleryGate
@@ -40,23 +51,30 @@ from receiver.celery.messages import (
     announcement,
     backend_version_of,
     body_in,
+    body_mark,
     for_backend,
     is_exactly_once,
+    message_in,
     queue_of,
 )
 from receiver.celery.reporting import with_end
 from receiver.celery.running import CODES_KNOWN_TO_CELERY, COMMITTED, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
+from receiver.encryption.cipher import Damaged, KeyMissing, length_for
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.handler.router import STATES, NoRoute, Router
 from receiver.inbox.attempts import attempt_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from orbit.protocol.events.event import Event
     from receiver.app.definition import App
     from receiver.celery.messages import Message
     from receiver.handler.transaction import SyncTransaction, Transaction
+
+KEY_MISSING: Final = "KEY_MISSING"
 
 _LIMITS: Final = Limits()
 _FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
@@ -110,19 +128,25 @@ class Tasks:
     def _add_queue(self, queue: str) -> None:
         """Add the handlers that all tasks of a queue share."""
         for name, function in {CARRIER: self._run, LARGE: bodies.running(self._run)}.items():
-            self._app.add_handler(register(function, name, version_of(queue), PAYLOAD_VERSION), queue)
+            self._add_handler(function, name, version_of(queue), queue)
         self._add_announcers(self._announce, version_of(queue), queue)
         if self._has_backend:
             self._add_announcers(self._announce, backend_version_of(queue), queue)
 
     def _add_announcers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
         for name, function in {ANNOUNCE: announce, LARGE_ANNOUNCE: bodies.announcing(announce)}.items():
-            self._app.add_handler(register(function, name, version, PAYLOAD_VERSION), queue)
+            self._add_handler(function, name, version, queue)
+
+    def _add_handler(self, function: bodies.Handler, name: str, version: str, queue: str | None) -> None:
+        """The same function also runs encrypted messages."""
+        handler = register(function, name, version, PAYLOAD_VERSION)
+        self._app.add_handler(handler, queue)
+        self._app.for_each_key(lambda key_id: self._app.add_handler(for_key(handler, key_id), queue))
 
     def _add(self, task: Any) -> None:
         name = name_of(task.name)
         queue = queue_of(self._celery, task.name)
-        self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue)
+        self._add_handler(self._run, name, "v1", queue)
         if not task.name.startswith("celery."):  # Celery's banner leaves its own tasks out in the same way
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURES)(partial(self._failed, task))
@@ -152,13 +176,18 @@ class Tasks:
         """Whether a task has our result backend. It can have another one than its app."""
         return self._has_backend and isinstance(task.backend, backend.Backend)
 
+    def _message_in(self, payload: Raw) -> Message:
+        """Raises WorkerFailure."""
+        with _needing_keys():
+            return encrypted.as_defined(self._celery, message_in(bytes(payload)))
+
     def _run(self, payload: Raw, context: TaskContext) -> object:
-        message = json.loads(bytes(payload))
+        message = self._message_in(payload)
         task, headers = self._task_of(message), message["headers"]
         work = partial(self._run_message, task, message, payload, context)
-        with _waiting_for_mysql(task.backend, context):
+        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
             if not self._collects(task):
-                return work()
+                return _encrypting(work, context) if encrypted.is_running() else work()
             collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return with_end(work, collector, headers, context, keeps_value=task.name in self._keeps_value)
 
@@ -169,7 +198,7 @@ class Tasks:
         run.receive()
         if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
             commits_end = self._collects(task)
-            versions = exactly_once.CELERY_WITH_END if commits_end else exactly_once.CELERY
+            versions = body_mark(message, commits_end=commits_end)
             return exactly_once.hand_back(
                 context.task_id, versions, payload, quiet=run.is_quiet(commits_end=commits_end)
             )
@@ -178,12 +207,17 @@ class Tasks:
             return value
         with suppress(Unfit, TooLarge):  # Celery allows any value, and nothing here needs it
             if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
-                return Raw(text.encode())
+                value = Raw(text.encode())
+                return None if encrypted.is_running() and length_for(len(value)) > packing.ROOM else value
         return None
 
     def _run_body(self, tx: SyncTransaction, event: Event) -> None:
         enter_task(event.task_id, event.handler, event.labels)
-        message = json.loads(exactly_once.payload_in(event))
+        message = encrypted.as_defined(self._celery, message_in(exactly_once.payload_in(event)))
+        with encrypted.running(message):
+            self._run_body_of(message, tx, event)
+
+    def _run_body_of(self, message: Message, tx: SyncTransaction, event: Event) -> None:
         task, attempt = self._task_of(message), attempt_of(event.event_id)
         run = Run(task, message)
         if (called := body_in(self._celery, message)) is None:
@@ -207,18 +241,19 @@ class Tasks:
             raise failures.answer_to(error, task, delivered=attempt > 0) from None
 
     def _announce(self, payload: Raw, context: TaskContext) -> object:
-        message = json.loads(bytes(payload))
+        message = self._message_in(payload)
         ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
         task = self._task_of(message)
-        with _waiting_for_mysql(task.backend, context):
+        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
             if self._collects(task):
                 return announcing.run_with_backend(task, message, context)
             Run(task, message).announce(message["end"])
         return None
 
     def _run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
-        with outages.in_task(context):
-            return announcing.run_for_any_worker(self._celery, json.loads(bytes(payload)), context)
+        message = self._message_in(payload)
+        with outages.in_task(context), encrypted.running(message), _needing_keys():
+            return announcing.run_for_any_worker(self._celery, message, context)
 
     def _announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
         with _waiting_for_mysql(self._celery.backend, context):
@@ -246,6 +281,24 @@ class Tasks:
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
+
+
+@contextmanager
+def _needing_keys() -> Iterator[None]:
+    """For a block that has no effect. A task's version names one key, but the task of a chord can need others."""
+    try:
+        yield
+    except KeyMissing as error:
+        raise WorkerFailure(KEY_MISSING, retryable=True, details={"reason": str(error)}) from None
+    except Damaged as error:
+        raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None
+
+
+def _encrypting(work: Callable[[], object], context: TaskContext) -> object:
+    """Run an encrypted task that has another result backend. With ours, `with_end` does this."""
+    with encrypting_failures(context.task_id):
+        value = work()
+    return value if exactly_once.is_marked(context.task_id, value) else result_for(value, context.task_id)
 
 
 def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -> None:

@@ -8,6 +8,7 @@ celery_options       what `work` says to an option of `celery worker`
 running              init, migrate, demo, consume and work
 reading              doctor, status, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
+keys                 make-key
 outbox, quarantine   the commands below these two
 
 Data goes to stdout, logs and errors to stderr.
@@ -22,7 +23,7 @@ import click
 
 from orbit.runtime.exports import lazy_exports
 from orbit.terminal.completion import completion
-from receiver.cli import outbox, quarantine, reading, repairing, running
+from receiver.cli import keys, outbox, quarantine, reading, repairing, running
 
 __all__ = ["main", "run_consume", "run_demo"]
 __getattr__, __dir__ = lazy_exports(
@@ -32,7 +33,7 @@ __getattr__, __dir__ = lazy_exports(
 
 @click.group(
     commands=[
-        *(running.init, running.migrate, running.demo, running.consume, running.work),
+        *(running.init, running.migrate, running.demo, running.consume, running.work, keys.make_key),
         *(reading.doctor, reading.status, reading.tasks, reading.show, reading.tail, reading.verify),
         *(repairing.bind, repairing.dismiss, repairing.prune),
         *(repairing.rebuild_view, repairing.replay, repairing.reprocess),

@@ -12,6 +12,7 @@ from orbit.page.charts import Bar, Chart, chart
 from orbit.page.search import parse_search
 from orbit.page.site import Content
 from orbit.protocol.celery import has_end, has_message, is_hashed, without_end
+from orbit.protocol.encrypted import ENCRYPTED, key_id_in
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
@@ -146,6 +147,8 @@ async def task(reader: Reader, visit: Visit) -> Content:
 async def _documents(reader: Reader, found: Task) -> Documents:
     if found.facts.run is None:
         return Documents(None, None)
+    if key_id_in(found.facts.run.task.handler_version):
+        return Documents(None if found.call is not None else ENCRYPTED, ENCRYPTED)
     whole = await reader.client.get_task(found.facts.run.task.task_id)
     value = bytes(whole.result).decode() if whole.result else None
     if value is not None and has_end(value):

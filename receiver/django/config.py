@@ -28,6 +28,7 @@ from receiver.django.installed import (
     is_running,
     is_test_database,
 )
+from receiver.encryption.keys import KEYS_SETTING
 from receiver.handler.call import VARIABLE, load_handler
 from receiver.inbox.logins import BACKEND, use_backend
 from receiver.settings import DSN_VARIABLE
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
 APP_NAME: Final = "receiver.django:app"
 """The name of the project's App."""
 
+_NO_VARIABLES: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
+"""These stay Django's settings. One is a dict, and the keys must not reach every program that a task starts."""
 _ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
 
@@ -99,7 +102,7 @@ def from_running_django(
         name: _as_variable(name, value)
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
-        and name != DEFAULTS_SETTING  # a dict, which the App reads itself
+        and name not in _NO_VARIABLES
         and not variables.get(name)
         and (value := getattr(settings, name)) is not None
     }

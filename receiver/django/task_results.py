@@ -11,9 +11,11 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from receiver.app.encrypted import plain_payload
 from receiver.django.installed import HANDLER as HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
+from receiver.flows.end import without_end
 from receiver.outbox import progress
 from receiver.outbox.request import task_in
 
@@ -121,28 +123,30 @@ def error_of(path: str, text: str) -> dict[str, str]:
 
 
 def read(api: Api, result_id: str) -> TaskResult:
-    """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` raises."""
+    """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` and `decrypt` raise."""
     if (found := progress.furthest(read_progress(_READ, HANDLER, key := str(result_id)))) is None:
         raise api.TaskResultDoesNotExist(result_id)
-    result = ready(api, key, msgspec.json.decode(task_in(found.request or "", "").payload, type=Enqueued))
+    sent = task_in(found.request or "", "")
+    call = msgspec.json.decode(plain_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)
+    result = ready(api, key, call)
     if (event := found.event) is not None:
-        return finished(api, result, _ended(event, found.result))
+        return finished(api, result, _ended(without_end(event)))
     if found.set_aside:
         error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
         return replace(result, status=api.base.TaskResultStatus.FAILED, errors=[api.base.TaskError(**error)])
     return result
 
 
-def _ended(event: Event, stored: str | None) -> Ended:
-    """Return how the task of a result event has ended. `stored` is its result."""
+def _ended(event: Event) -> Ended:
+    """Return how the task of a result event has ended."""
     try:
-        return msgspec.json.decode(stored or "null", type=Ended)
+        return msgspec.json.decode(event.result or "null", type=Ended)
     except msgspec.ValidationError:
         pass  # Orbit or a person has ended the task, and not its function
     at = event.occurred_at if settings.USE_TZ else timezone.make_naive(event.occurred_at)
     ended = Ended(attempt=event.attempt_count or 0, started_at=None, finished_at=at)
     if event.state == "SUCCEEDED":
-        ended.return_value = msgspec.json.decode(stored or "null")
+        ended.return_value = msgspec.json.decode(event.result or "null")
     else:
         kind = _UNKNOWN if event.state == "NEEDS_REVIEW" else _ABORTED
         ended.error = error_of(kind, f"{event.state} ({event.error_code or 'no code'}): Orbit's task {event.task_id}")

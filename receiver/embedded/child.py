@@ -16,6 +16,7 @@ import msgspec
 from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
 from receiver.embedded.login import answer_logins
+from receiver.encryption.keys import KEYS_VARIABLES
 from receiver.inbox.logins import has_backend, load_dsn
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 _STOP_S: Final = 3.0
 """The child limits its own end to less, unless it is frozen."""
 _LOOK_S: Final = 0.1
-_OF_THE_PARENT: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
+_OF_THE_PARENT: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
 
 _not_for_forks: Final[WeakSet[socket.socket]] = WeakSet()
 

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 from msgspec import Meta, Raw, Struct, field
 
+from receiver.encryption.cipher import decrypt
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -95,12 +97,14 @@ class End(_Part):
 class Carried(Struct):
     """A result with an end. `value` is what the result would be without it.
 
-    A task is `continued` if it has neither succeeded nor failed, although Orbit calls it a success.
+    A task is `continued` if it has neither succeeded nor failed, although Orbit calls it a success. An encrypted task
+    has the ciphertext of its value, or of the details of its failure, in `encrypted`.
     """
 
     end: End
     value: Raw = Raw()
     continued: bool = False
+    encrypted: str | None = None
 
 
 _decode: Final = msgspec.json.Decoder(Carried).decode
@@ -144,11 +148,17 @@ def has_only_states(result: str) -> bool:
 
 
 def without_end(event: Event) -> Event:
-    """Return an event as a user's function gets it: with the task's own value, or the details of its failure."""
+    """Return an event as a user's function gets it: with the task's own value, or the details of its failure.
+
+    Raises what `decrypt` raises.
+    """
     if not has_end(event):
         return event
+    carried = carried_by(event)
+    if carried.encrypted is not None:
+        return dataclasses.replace(event, result=decrypt(carried.encrypted).decode())
     if event.state == "SUCCEEDED":
-        return dataclasses.replace(event, result=bytes(carried_by(event).value).decode() or None)
+        return dataclasses.replace(event, result=bytes(carried.value).decode() or None)
     members = msgspec.json.decode(event.result or "", type=dict[str, Raw])
     details = {name: value for name, value in members.items() if name not in {_MARK, "end"}}
     return dataclasses.replace(event, result=msgspec.json.encode(details).decode() if details else None)

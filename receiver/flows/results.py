@@ -16,6 +16,8 @@ import secrets
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final
 
+from receiver.encryption.cipher import decrypt, encrypt
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -32,6 +34,7 @@ _REPLACED_PIECES_S: Final = 3600
 """Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced."""
 
 _BASE64: Final = "base64 "
+_ENCRYPTED: Final = "encrypted "
 _PIECES: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
@@ -91,16 +94,25 @@ def stored_id(text: object) -> str:
     return f"sha256 {hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()}"
 
 
-def content_of(serialized: str | bytes) -> str:
-    """Return what a serializer has made as the text of a row. JSON stays readable."""
+def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
+    """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
+    if is_encrypted:
+        return _ENCRYPTED + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
     if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
         return serialized
     return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
 
 
 def serialized_in(content: str) -> str | bytes:
-    """Undo `content_of`."""
+    """Undo `content_of`. Raises what `decrypt` raises."""
+    if has_ciphertext(content):
+        return decrypt(content.removeprefix(_ENCRYPTED))
     return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
+
+
+def has_ciphertext(content: str) -> bool:
+    """Whether a whole content is encrypted."""
+    return content.startswith(_ENCRYPTED)
 
 
 def in_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:

@@ -126,7 +126,10 @@ class Handler:
         function = self.function_for(events[0])
         assert function is not None
         if isinstance(self._target, Router):
-            events = shown_to(self._target, events)
+            try:
+                events = shown_to(self._target, events)
+            except ValueError as error:  # the result is encrypted, and waits for a process that has its key
+                raise _failed(function, events[0], error) from None
         watch()
         moved: dict[Function, Exception | None] = {}
         while True:

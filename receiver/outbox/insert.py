@@ -5,6 +5,7 @@ its key, so the new task replaces it. What counts as the same task depends on wh
 
 - For `outbox.task`, it is all of the content. A default timeout also equals that of `earlier_form`.
 - For an app, it is the name and the payload, because a release may change the options of a definition.
+- For an encrypted task, it is the name and a digest of the payload, because no two ciphertexts are equal.
 - With a derived key, it is the name alone; see `keys`.
 """
 
@@ -14,9 +15,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json import strict
+from receiver.encryption.cipher import DIGEST_LENGTH
 from receiver.handler.origin import REPLAYED_TASK
-from receiver.outbox.keys import DerivedKey
+from receiver.outbox.keys import DIGEST_LABEL, DerivedKey
 from receiver.outbox.replayed import unchecked_reason
 
 Write: TypeAlias = tuple[str, Mapping[str, Any]]
@@ -36,6 +39,12 @@ _SAME_PAYLOAD: Final = (
     " IN (%(sorted_sha256)s, %(written_sha256)s)"
 )
 PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
+_BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
+# The stored task's first digest is that of the key which has encrypted it.
+_SAME_DIGEST: Final = (
+    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED}, LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
+    f" {_STORED}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
+)
 
 
 def _if_known(same: str) -> str:
@@ -52,6 +61,7 @@ def _if_known(same: str) -> str:
 BY_CONTENT: Final = _if_known(_SAME_CONTENT)
 BY_EITHER_CONTENT: Final = _if_known("receiver_outbox.request_sha256 IN (new.request_sha256, %(earlier_sha256)s)")
 BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
+BY_DIGEST: Final = _if_known(_SAME_DIGEST)
 
 _INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
@@ -63,6 +73,8 @@ _INSERT: Final = (
 
 class _Request(msgspec.Struct):
     payload: msgspec.Raw
+    handler_version: str = ""
+    labels: dict[str, str] | None = None
 
 
 _decode: Final = msgspec.json.Decoder(_Request).decode
@@ -73,6 +85,8 @@ def insert_for(row: dict[str, Any]) -> str:
     insert = _INSERT.format("%(state)s, %(reason)s" if "state" in row else "'waiting', NULL")
     if "payload_bytes" in row:
         return insert + BY_PAYLOAD
+    if "digests_hex" in row:
+        return insert + BY_DIGEST
     return insert + (BY_EITHER_CONTENT if "earlier_sha256" in row else BY_CONTENT)
 
 
@@ -84,7 +98,10 @@ def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
         return row | _compared(b"", b"")  # every payload begins with nothing
     length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:length]), row["request_hex"][length:]
-    written = bytes(_decode(request).payload)
+    task = _decode(request)
+    if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
+        return row | {"digests_hex": digests.encode().hex()}
+    written = bytes(task.payload)
     # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
     ordered = strict.canonical(strict.parse(written, max_bytes=len(written)))
     request = request.replace(_BEFORE + written, _BEFORE + ordered, 1)

@@ -19,7 +19,8 @@ _PREFIX: Final = "de71bed0"
 _DERIVED: Final = re.compile(_PREFIX + "[0-9a-f]{24}")
 
 DIGEST_LABEL: Final = "arguments_sha256"
-"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it."""
+"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it.
+An encrypted one has a digest for each of its sender's keys there."""
 
 
 class DerivedKey(str):
@@ -52,3 +53,8 @@ def derived_key(text: str) -> DerivedKey:
 def is_derived(key: str) -> bool:
     """Whether a stored key was derived from an event."""
     return _DERIVED.fullmatch(key) is not None
+
+
+def share_digest(one: str | None, other: str | None) -> bool:
+    """Whether two values of `DIGEST_LABEL` show that their tasks have the same arguments."""
+    return not set((one or "").split()).isdisjoint((other or "").split())

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
 from receiver.outbox.after import BLOCKED
-from receiver.outbox.keys import DIGEST_LABEL
+from receiver.outbox.keys import DIGEST_LABEL, share_digest
 
 if TYPE_CHECKING:
     from orbit.sdk.http.tasks import SubmitResult
@@ -74,9 +74,10 @@ def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False, dige
         return SendResult(State.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
-    if result.earlier is not None and (derived or result.earlier.same_payload):
-        same = result.earlier.same_payload or (digest is not None and digest == result.earlier.labels.get(DIGEST_LABEL))
-        return SendResult(State.SUBMITTED, task_id=result.earlier.task_id, other_payload=not same)
+    if (earlier := result.earlier) is not None:
+        same = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
+        if same or derived:
+            return SendResult(State.SUBMITTED, task_id=earlier.task_id, other_payload=not same)
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)

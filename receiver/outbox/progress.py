@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, TypeVar
 
 from orbit.protocol.events.event import Event
@@ -53,8 +53,8 @@ class Progress(NamedTuple):
 
     @property
     def event(self) -> Event | None:
-        """The event of the last result, if one is stored."""
-        return None if self.event_text is None else Event.parse(self.event_text.encode())
+        """The event of the last result, if one is stored. It has `result`."""
+        return None if self.event_text is None else replace(Event.parse(self.event_text.encode()), result=self.result)
 
     @property
     def set_aside(self) -> bool:
@@ -83,13 +83,13 @@ class TaskResult(Generic[R]):
     task_id: str | None = None
 
 
-def result_of(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[str], R]) -> TaskResult[R] | None:
-    """Read the rows of the query. Raises what `decode` raises."""
+def result_of(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
+    """Read the rows of the query. `decode` gets the event with its result. Raises what `decode` raises."""
     if (found := furthest(rows)) is None:
         return None
     state: Any = found.state.upper() if found.set_aside else "PENDING"
     result = code = None
     if found.reason != RESUBMITTED and (event := found.event) is not None:
         state, code = event.state, event.error_code
-        result = decode(found.result) if state == "SUCCEEDED" and found.result is not None else None
+        result = decode(event) if state == "SUCCEEDED" and found.result is not None else None
     return TaskResult(key=key, state=state, result=result, error_code=code, task_id=found.task_id)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
-from receiver.outbox.keys import DIGEST_LABEL
+from receiver.outbox.keys import DIGEST_LABEL, share_digest
 
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
@@ -41,14 +42,14 @@ def is_held(reason: str | None) -> bool:
 
 def same_arguments(replayed: SubmitTask, first: Task) -> bool:
     """Whether a replay has given a task the arguments with which Orbit has it."""
-    digest = (replayed.labels or {}).get(DIGEST_LABEL)
-    if digest is not None and digest == (first.labels or {}).get(DIGEST_LABEL):
+    if share_digest((replayed.labels or {}).get(DIGEST_LABEL), (first.labels or {}).get(DIGEST_LABEL)):
         return True
-    return _arguments(replayed) == _arguments(first)
+    return arguments_in(replayed.handler, bytes(replayed.payload)) == arguments_in(first.handler, bytes(first.payload))
 
 
-def _arguments(task: SubmitTask | Task) -> bytes:
-    payload: Any = strict.parse(bytes(task.payload), max_bytes=len(task.payload))
-    if task.handler == DJANGO_TASK and isinstance(payload, dict):
+def arguments_in(handler: str, text: bytes) -> bytes:
+    """Return the part of a payload that is the same in a replay, as canonical JSON."""
+    payload: Any = strict.parse(text, max_bytes=len(text))
+    if handler == DJANGO_TASK and isinstance(payload, dict) and ENCRYPTED not in payload:
         payload = [payload.get(name) for name in ("task", "args", "kwargs")]
     return strict.canonical(payload)

@@ -35,7 +35,7 @@ from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.schema import receiver_outbox
 from receiver.outbox import after
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import BY_CONTENT, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
+from receiver.outbox.insert import BY_CONTENT, BY_DIGEST, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
 from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
 
@@ -90,6 +90,7 @@ def _named(text: str) -> str:
 _BY_CONTENT: Final = TextClause(BY_CONTENT)
 _BY_EITHER_CONTENT: Final = TextClause(_named(BY_EITHER_CONTENT))
 _BY_PAYLOAD: Final = TextClause(_named(BY_PAYLOAD))
+_BY_DIGEST: Final = TextClause(_named(BY_DIGEST))
 PROGRESS: Final = _Query(_named(query()))
 """Its parameters are `progress.parameters`."""
 
@@ -152,6 +153,8 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     earlier = row.pop("earlier_sha256", None)
     if compared := {name: row.pop(name) for name in PAYLOAD_PARAMETERS if name in row}:
         if_known = _BY_PAYLOAD.bindparams(**compared)
+    elif digests := row.pop("digests_hex", None):
+        if_known = _BY_DIGEST.bindparams(digests_hex=digests)
     else:
         if_known = _BY_EITHER_CONTENT.bindparams(earlier_sha256=earlier) if earlier else _BY_CONTENT
     due_at = bindparam("head_start_s", row.pop("head_start_s"), type_=_SECONDS_AGO)

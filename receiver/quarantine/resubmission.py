@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw
 
+from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app import exactly_once
+from receiver.app.encrypted import for_key, plain_payload
+from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.handler.guard import NotAllowed
 from receiver.outbox import successors
 from receiver.outbox.insert import by_payload
@@ -40,7 +43,8 @@ def handler_for(app: App) -> OnResult:
             raise NotAllowed(_REFUSAL)
         payload = exactly_once.payload_in(event)
         if (task := _task_of(app, event)) is not None:
-            await _submit(tx, event, task, payload)
+            version = (exactly_once.versions_in(event) or "").partition(" ")[0]
+            await _submit(tx, event, task, plain_payload(version, payload))
             return
         from receiver.celery import messages  # Celery is optional
 
@@ -73,7 +77,7 @@ async def waiting(app: App, quarantine: Quarantine) -> list[str]:
     """Return the open deliveries that are ready, oldest first. Raises NotCommitted. Safe to cancel."""
     ready = []
     for entry in reversed(await quarantine.waiting(2 * MOST)):
-        with suppress(InvalidJSON, InvalidValue):
+        with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             if (found := await quarantine.read(entry.delivery_id)) and is_ready(app, Event.parse(found[1].encode())):
                 ready.append(entry.delivery_id)
     return ready
@@ -90,5 +94,10 @@ def is_ready(app: App, event: Event) -> bool:
 
 
 def _task_of(app: App, event: Event) -> Task[Any, Any, Any] | None:
-    wanted = event.handler, exactly_once.versions_in(event)
-    return next((one for one in app.tasks if (one.name, exactly_once.versions_of(one.handler)) == wanted), None)
+    versions = exactly_once.versions_in(event) or ""
+    key_id = key_id_in(versions)
+    for task in app.tasks:
+        handler = task.handler if key_id is None else for_key(task.handler, key_id)
+        if (task.name, exactly_once.versions_of(handler)) == (event.handler, versions):
+            return task
+    return None

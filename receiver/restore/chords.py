@@ -9,8 +9,11 @@ chord has either sent its callback, or `status` names it as lost once a member h
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from receiver.encryption.cipher import Damaged, KeyMissing
+from receiver.encryption.messages import with_plain_texts
 from receiver.flows import joins
 from receiver.flows.chords import join_id_of
 from receiver.flows.decision import OPEN, State
@@ -34,7 +37,12 @@ _DISCARD: Final = sql(
 
 
 def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
-    """Return the groups that a replayed message names, but the one in Orbit does not. No I/O."""
+    """Return the groups that a replayed message names, but the one in Orbit does not. No I/O.
+
+    Without the keys of both, only what is readable is compared.
+    """
+    with suppress(KeyMissing, Damaged):
+        replayed, first = with_plain_texts(replayed), with_plain_texts(first)
     return {group.decode() for group in _GROUP.findall(replayed) if group not in first}
 
 

@@ -18,7 +18,10 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presen
 from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
+from receiver.app.encrypted import plain_payload
+from receiver.app.exactly_once import CELERY
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests, rows_of_tests
+from receiver.encryption.messages import decrypted
 from receiver.handler.call import Handler
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.outcome import HandlerFailed, Outcome
@@ -41,7 +44,7 @@ _SUBMITTED: Final = sql(
 
 
 class Submitted(NamedTuple):
-    """A task in the outbox. `task` is the whole request, with its options."""
+    """A task in the outbox. `payload` is decrypted. `task` is the whole request as it is stored, with its options."""
 
     key: str
     handler: str
@@ -148,4 +151,7 @@ def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
 
 def _submitted(key: str, request: str, queue_id: str) -> Submitted:
     task = task_in(request, queue_id)
-    return Submitted(key, task.handler, msgspec.json.decode(task.payload), task)
+    payload = bytes(task.payload)
+    if task.payload_version == CELERY:
+        return Submitted(key, task.handler, decrypted(msgspec.json.decode(payload)), task)
+    return Submitted(key, task.handler, msgspec.json.decode(plain_payload(task.handler_version, payload)), task)

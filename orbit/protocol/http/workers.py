@@ -18,7 +18,7 @@ class TaskKind(Struct, frozen=True, kw_only=True):
 class WorkerRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A worker with a session. One of an older release has no name, host, pid and queue names.
 
-    `task_ids` are the tasks that it holds, or the first hundred.
+    `task_ids` are the tasks that it holds, or the first hundred. `key_ids` name its keys for encrypted tasks.
     """
 
     instance_id: Id
@@ -31,6 +31,7 @@ class WorkerRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     started_at: Time
     seen_at: Time
     task_ids: list[Id] = []
+    key_ids: list[Name] = []
 
 
 class WorkerList(Struct, frozen=True, kw_only=True):

@@ -20,7 +20,7 @@ REGISTRATION: Final = compile_statement(
     .with_for_update()
 )
 CLOCK: Final = compile_statement(select(NOW))
-_DESCRIPTION: Final = ("name", "host", "pid", "queue_names")
+_DESCRIPTION: Final = ("name", "host", "pid", "queue_names", "key_ids")
 REGISTER: Final = compile_statement(
     insert(worker_instances).values({one.name: bindparam(one.name) for one in _I if one.name not in _DESCRIPTION})
 )

@@ -345,6 +345,7 @@ worker_instances: Final = Table(
     Column("host", String(255), nullable=True),
     Column("pid", INTEGER(unsigned=True), nullable=True),
     Column("queue_names", MEDIUMTEXT, nullable=True),  # a JSON list of those that it serves
+    Column("key_ids", MEDIUMTEXT, nullable=True),  # a JSON list that names its encryption keys; Orbit never has those
     Index("ix_worker_instances_session", "queue_id", "session_until"),
     **OPTIONS,
 )

@@ -22,6 +22,7 @@ _MEANINGS: Final = {
     "DEADLINE_EXCEEDED": "Its time has run out while it waited.",
     "INVALID_PAYLOAD": "Its arguments do not fit its function, so a retry only helps after a deploy.",
     "TASK_NOT_LOADED": "The workers that got it did not have its code.",
+    "KEY_MISSING": "The workers that got it lacked an encryption key that it needs.",
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, PAYLOAD_VERSION
 from orbit.protocol.celery_names import CARRIERS
+from orbit.protocol.encrypted import key_id_in, plain_version
 from receiver.app.queues import name_in_version, version_of
 from receiver.observe.waiting import UNKNOWN
 
@@ -41,7 +42,8 @@ class Queues:
 
     def name_of(self, kind: Kind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
-        return self._names.get(kind) or name_in_version(kind.handler_version) or UNKNOWN
+        plain = kind._replace(handler_version=plain_version(kind.handler_version))  # no worker may have had its key
+        return self._names.get(kind) or self._names.get(plain) or name_in_version(kind.handler_version) or UNKNOWN
 
     def kinds_in(self, name: str) -> list[Kind]:
         """Return the kinds of the user's tasks in a queue."""
@@ -56,6 +58,20 @@ class Queues:
     def is_unserved(self, name: str) -> bool:
         """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
         return not self.workers_of(name) and all(one.queue_names for one in self.workers if not one.draining)
+
+    def lacking_key(self, kind: Kind) -> str | None:
+        """Return the id of the key that these tasks need, if their queue has workers, but none with that key."""
+        if (key_id := key_id_in(kind.handler_version)) is None:
+            return None
+        name = self.name_of(kind)
+        workers = self.workers_of(name) or [one for one in self.workers if not one.draining]
+        return key_id if workers and not any(key_id in one.key_ids for one in workers) else None
+
+    def obstacle_for(self, kind: Kind, name: str) -> str | None:
+        """Like `obstacle_in`, for the tasks of a kind in the queue with this name."""
+        if (key_id := self.lacking_key(kind)) is not None:
+            return f"It is encrypted, and no worker of its queue has the key {key_id}."
+        return self.obstacle_in(name)
 
     def obstacle_in(self, name: str) -> str | None:
         """Say why the tasks of a queue do not start, if it is not just that the workers are busy."""

@@ -213,7 +213,7 @@ class Reader:
         # An announcement stands for its task, such as the callback of a chord, and so has that task's queue.
         stands_for = what.call.name if what.call and what.kind.handler in ANNOUNCEMENTS else ""
         queue = self.queues.name_of(Kind(name_of(stands_for), "v1", PAYLOAD_VERSION) if stands_for else what.kind)
-        facts = replace(facts, obstacle=self.queues.obstacle_in(queue))
+        facts = replace(facts, obstacle=self.queues.obstacle_for(what.kind, queue))
         is_celery = what.call is not None or facts.stored is not None
         return Task(
             ref=what.ref,

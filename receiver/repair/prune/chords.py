@@ -14,6 +14,8 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.celery import PAYLOAD_VERSION
+from receiver.encryption.cipher import KeyMissing
+from receiver.encryption.messages import decrypted
 from receiver.inbox.access import sql
 from receiver.inbox.event_sql import NOW
 from receiver.outbox.outcome import State
@@ -116,6 +118,9 @@ async def _message_in(rows: Rows, request: bytes) -> Searched | None:
         message = task["payload"]
         if "stored" in message and (parts := await rows.fetch(PARTS, sha256=str(message["stored"]["sha256"]))):
             message = json.loads("".join(part for (part,) in parts))
-        return searched(message)
+        try:
+            return searched(decrypted(message))
+        except KeyMissing:
+            return searched(message)._replace(is_whole=False)
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
         return None

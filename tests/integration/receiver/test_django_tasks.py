@@ -6,11 +6,14 @@
 import json
 import os
 import sys
+from functools import partial
 
 import pytest
 
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
 from orbit.sdk import OrbitClient, TaskState
+from tests.support.database.admin import named_rows
+from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
@@ -59,7 +62,9 @@ async def test_the_sites_own_tests_pass(site):
 
 
 @pytest.mark.long
-async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials):
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
+async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials, is_encrypted):
+    site |= {"SITE_KEY": OLD_KEY} if is_encrypted else {}
     await manage("migrate", "--run-syncdb", variables=site)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
     del variables["ORBIT_RECEIVER_DSN"]
@@ -78,6 +83,7 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
     # The framework logs the exception itself, and what others log stays whole.
     assert {line["logger"] for line in worker.log if "private" in str(line)} <= {"django_tasks", "django.tasks"}
     assert "private" not in str(worker.noise)
+    assert bool(await tables_with(partial(named_rows, dsn), "private")) != is_encrypted
 
 
 @pytest.mark.long

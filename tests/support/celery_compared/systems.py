@@ -17,6 +17,7 @@ from orbit.sandbox.processes.child import end, spawn, tail
 from receiver.embedded.install import install
 from receiver.setup.install import init
 from tests.support.checkout import ROOT
+from tests.support.database.revealing import OLD_KEY
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.process import receiver_variables
@@ -54,6 +55,7 @@ class Systems:
     separate  `receiver work` with a separate Orbit
     embedded  `receiver work` with an embedded Orbit
     backend   the result backend is ours, and not Redis or Celery's one for SQLAlchemy
+    encrypted all tasks are encrypted
     once      the tasks have `exactly_once`
     """
 
@@ -90,6 +92,8 @@ class Systems:
             "PATH": os.environ["PATH"],
             "C_FORCE_ROOT": "1",  # Celery refuses pickle as root, which a build service may be.
         }
+        if "encrypted" in system:
+            variables |= {"RECEIVER_ENCRYPTION_KEYS": OLD_KEY, "RECEIVER_ENCRYPT_ALL": "1"}
         if system.startswith("separate"):
             credentials = await fresh_credentials(self._platform_dsn)
             variables |= receiver_variables(

@@ -1,3 +1,5 @@
+import os
+
 from tests.support.django_site.settings import DATABASES as _DATABASES
 
 DATABASES = {"default": _DATABASES["default"]}
@@ -5,6 +7,9 @@ INSTALLED_APPS = ["tests.support.django_tasks.jobs", "receiver.django"]
 SECRET_KEY = "only for tests"
 USE_TZ = True
 RECEIVER_TASK_DEFAULTS = {"queue_name": "not-for-these", "version": "v9"}
+if "SITE_KEY" in os.environ:
+    RECEIVER_ENCRYPTION_KEYS = [os.environ["SITE_KEY"]]
+    RECEIVER_ENCRYPT_ALL = True
 # Only subclasses, and no tasks.py that would import the backend: the worker must find it through this setting.
 _BACKEND = "tests.support.django_tasks.jobs.backend.Own"
 TASKS = {

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import NotCommitted
+from orbit.protocol.encrypted import key_id_in
 from orbit.server.decide import queue_names
 from orbit.server.records import instances as sql
 from orbit.server.records import queues as queue_sql
@@ -42,6 +43,7 @@ async def _write(session: Session, description: Description, tx: Transaction) ->
         await _merge_queue_names(tx, session)
     own = set(session.capabilities)
     served = sorted({one.name for one in description.queue_names if own.intersection(one.capabilities)})
+    key_ids = sorted({key_id for one in own if (key_id := key_id_in(one.handler_version))})
     await tx.execute(
         sql.DESCRIBE,
         {
@@ -50,6 +52,7 @@ async def _write(session: Session, description: Description, tx: Transaction) ->
             "host": description.host,
             "pid": description.pid,
             "queue_names": json.dumps(served),
+            "key_ids": json.dumps(key_ids),
         },
     )
 

@@ -42,7 +42,8 @@ async def list_workers(platform: Platform, caller: Caller) -> WorkerList:
 
 
 def _record(row: dict[str, Any], task_ids: list[str]) -> WorkerRecord:
-    return shown(WorkerRecord, row, queue_names=json.loads(row["queue_names"] or "[]"), task_ids=task_ids)
+    lists = {name: json.loads(row[name] or "[]") for name in ("queue_names", "key_ids")}
+    return shown(WorkerRecord, row, **lists, task_ids=task_ids)
 
 
 def _within(workers: list[WorkerRecord], room: int) -> list[WorkerRecord]:

@@ -9,6 +9,7 @@ from sqlalchemy.exc import IntegrityError
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver import App, outbox
 from receiver.testing import apply, make_event, run_tasks, submitted
+from tests.support.database.revealing import NEW_KEY, OLD_KEY
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import subscribe
@@ -177,3 +178,16 @@ def test_two_versions_are_told_that_they_share_their_result_functions():
     old.on_success(lambda tx, event: None)
     with pytest.raises(ValueError, match="all versions"):
         new.on_success(lambda tx, event: None)
+
+
+async def test_orbit_recognises_an_encrypted_payload_across_a_change_of_key(application, shop, monkeypatch):
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", OLD_KEY)
+    await shop.commit(*(defined(encrypted=True).statement(1, key=key) for key in ("same", "other")))
+    async with application.receiver():
+        first = await application.until(same="submitted", other="submitted")
+        await shop.sql("DELETE FROM receiver_outbox")
+        monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", f"{NEW_KEY},{OLD_KEY}")
+        await shop.commit(defined(encrypted=True).statement(1, key="same"))
+        await shop.commit(defined(encrypted=True).statement(2, key="other"))
+        again = await application.until(same="submitted", other="refused")
+    assert again["same"]["task_id"] == first["same"]["task_id"]

@@ -257,7 +257,10 @@ async def test_what_happens_with_redis(systems, name):
     assert {what: theirs[what] for what in WITH_REDIS[name]} == WITH_REDIS[name]
 
 
-@pytest.mark.parametrize(("system", "name"), cases("separate", "embedded", "separate_backend", "embedded_backend"))
+@pytest.mark.parametrize(
+    ("system", "name"),
+    cases("separate", "embedded", "separate_backend", "embedded_backend", "embedded_backend_encrypted"),
+)
 async def test_both_systems_agree(systems, system, name):
     theirs, ours = [steady(name, (await systems.observed(one))[name]) for one in (reference_of(system), system)]
     for one in (theirs, ours):

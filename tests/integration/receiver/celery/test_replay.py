@@ -7,6 +7,7 @@ import pytest
 from celery import chain
 
 from tests.support.database.admin import named_rows
+from tests.support.database.revealing import NEW_KEY, OLD_KEY
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import celery_orders as orders
 from tests.support.receiver.commands import ran
@@ -71,7 +72,18 @@ async def shop(tmp_path, node, credentials, receiver, platform_dsn, monkeypatch)
     return Orders(receiver.sql, platform_dsn, credentials["queue_id"], variables)
 
 
-async def test_chains_are_replayed_step_by_step(shop):
+@pytest.fixture(params=["plain", "encrypted"])
+def change_key(request, shop, monkeypatch):
+    """With `encrypted`, all tasks are so, and the function gives the replay another key than the first run had."""
+    if request.param == "plain":
+        return lambda: None
+    for name, value in {"RECEIVER_ENCRYPT_ALL": "1", "RECEIVER_ENCRYPTION_KEYS": OLD_KEY}.items():
+        monkeypatch.setenv(name, value)
+        shop.variables[name] = value
+    return lambda: shop.variables.update(RECEIVER_ENCRYPTION_KEYS=f"{NEW_KEY},{OLD_KEY}")
+
+
+async def test_chains_are_replayed_step_by_step(shop, change_key):
     shipped = {f"order-{number}": "shipped" for number in range(20)}
     async with shop.working():
         for number, name in enumerate(shipped, 1):
@@ -82,6 +94,7 @@ async def test_chains_are_replayed_step_by_step(shop):
     assert await shop.column("state") == shipped
 
     await shop.lose("orders")
+    change_key()
     replay, status = await ran("replay --missing", "status", variables=shop.variables)
     assert await shop.column("state") == shipped
     assert (replay.code, status.code) == (0, 0), (replay, status)
@@ -115,13 +128,14 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
     assert all(row["operation_key"] in str(before.said) for row in held)
 
 
-async def test_status_names_the_steps_that_have_passed_on_another_number(shop):
+async def test_status_names_the_steps_that_have_passed_on_another_number(shop, change_key):
     for number in range(20):
         await to_thread(chain(orders.create_numbered.s(f"order-{number}"), orders.pay_numbered.s(100 + number)).delay)
     async with shop.working():
         await shop.until_idle()
 
     await shop.lose("orders")  # the next numbers are other ones
+    change_key()
     replay, before, found, _, after = await ran(
         "replay --missing", "status", "status --json", "dismiss", "status", variables=shop.variables
     )

@@ -17,6 +17,7 @@ from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 BACK_TO_0044 = (
     f"DROP INDEX ix_worker_instances_session ON {worker_instances}",
     f"ALTER TABLE {worker_instances} DROP COLUMN name, DROP COLUMN host, DROP COLUMN pid, DROP COLUMN queue_names",
+    f"ALTER TABLE {worker_instances} DROP COLUMN key_ids",
     f"ALTER TABLE {queues} DROP COLUMN paused_names, DROP COLUMN kinds_by_name",
     f"UPDATE {VERSION_TABLE} SET version_num = '0044'",
 )

@@ -19,5 +19,6 @@ def upgrade() -> None:
                 ADD COLUMN name VARCHAR(255) NULL,
                 ADD COLUMN host VARCHAR(255) NULL,
                 ADD COLUMN pid INT UNSIGNED NULL,
-                ADD COLUMN queue_names MEDIUMTEXT NULL
+                ADD COLUMN queue_names MEDIUMTEXT NULL,
+                ADD COLUMN key_ids MEDIUMTEXT NULL
         """)

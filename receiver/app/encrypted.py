@@ -1,0 +1,184 @@
+"""The payload and the result of an encrypted task.
+
+Its payload is an object whose only member has the ciphertext. Its result has the form of `receiver.flows.end`, even if
+nothing follows from it. A receiver of 0.6.0 refuses that form, and so never gives a function a ciphertext for a value.
+Stored tasks have both forms, so they may only grow.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
+from orbit.protocol.errors import InvalidJSON
+from orbit.protocol.json import strict
+from orbit.protocol.json.decoding import Decoder, path_of
+from orbit.protocol.limits import Limits
+from orbit.runtime.exceptions import members
+from orbit.runtime.settings import SettingsError
+from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
+from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
+from orbit.sdk.usercode.exceptions import logs_details
+from orbit.sdk.usercode.functions import is_awaitable, was_awaited
+from orbit.sdk.usercode.results import TooLarge, Unfit, payload_of, text_of
+from receiver.encryption.cipher import Damaged, decrypt, digests_of, encrypt, key_id_of
+from receiver.encryption.keys import configured_keys
+from receiver.flows.end import End, result_with
+from receiver.outbox.keys import DIGEST_LABEL
+from receiver.outbox.replayed import arguments_in
+
+if TYPE_CHECKING:
+    from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
+    from receiver.outbox.request import Options
+
+_LIMITS: Final = Limits()
+_CAUSE: Final = ("exception", "line")
+"""These details of a failure stay readable, because Orbit counts failed tasks by them."""
+
+
+class _Payload(msgspec.Struct):
+    encrypted: str
+
+
+_decode: Final = msgspec.json.Decoder(_Payload).decode
+
+
+class KeyedHandlers:
+    """Adds each of an App's handlers once more for each key. Django may have no settings yet when one is defined.
+
+    This holds for plain tasks too: one can be the next step of an encrypted task, or can just have lost the option.
+    """
+
+    def __init__(self) -> None:
+        self._adders: list[Callable[[str], None]] = []
+        self._added: Counter[str] = Counter()
+
+    def note(self, add_handler: Callable[[str], None]) -> None:
+        """Note a function that adds a handler for the key with an id."""
+        self._adders.append(add_handler)
+
+    def add_missing(self) -> None:
+        """Raises SettingsError."""
+        try:
+            for key in configured_keys():
+                for add_handler in self._adders[self._added[key.id] :]:
+                    add_handler(key.id)
+                    self._added[key.id] += 1
+        except InvalidConfiguration as error:
+            name, _, reason = str(error).partition(": ")
+            raise SettingsError(name, reason) from None
+
+
+def submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
+    """Return the payload and the options that are stored. Raises InvalidRequest and InvalidConfiguration."""
+    text = _canonical(payload)
+    labels = {**(options.get("labels") or {}), DIGEST_LABEL: digests_of(key, arguments_in(name, text))}
+    return _stored(encrypt(text), options | {"labels": labels})
+
+
+def schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keyword arguments of `OrbitClient.schedule`. They repeat, so that a restart changes no schedule."""
+    options: Any = plain
+    payload, options = _stored(encrypt(_canonical(plain["payload"]), repeatable_for=plain["name"]), options)
+    return {**options, "payload": payload}
+
+
+def _stored(ciphertext: str, options: Options) -> tuple[object, Options]:
+    version = version_with(key_id_of(ciphertext), options.get("version", "v1"))
+    return {ENCRYPTED: ciphertext}, {**options, "version": version}
+
+
+def _canonical(payload: object) -> bytes:
+    """Equal payloads must have equal digests, whatever the order of their members."""
+    try:
+        text = payload_of(payload, name_keys=not logs_details())
+        return strict.canonical(strict.parse(text, max_bytes=len(text)))
+    except Unfit as error:
+        raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
+    except InvalidJSON as error:
+        raise InvalidRequest(f"payload: {error.reason}") from None
+
+
+def plain_payload(version: str, stored: bytes) -> bytes:
+    """Return the JSON that the sender of a task with this version has given. Raises what `decrypt` raises."""
+    return stored if key_id_in(version) is None else decrypt(_decode(stored).encrypted)
+
+
+def read(handler: RegisteredHandler, stored: bytes, labels: Mapping[str, str]) -> object:
+    """Return what a task's function gets for a stored payload. Raises WorkerFailure."""
+    try:
+        return handler.read(plain_payload(handler.capability.handler_version, stored), labels)
+    except msgspec.ValidationError as error:
+        raise WorkerFailure("INVALID_PAYLOAD", details={"at": path_of(error)}) from None
+    except Damaged as error:
+        raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None
+
+
+def for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandler:
+    """Return the same handler, under the version of the tasks that need this key."""
+    version = version_with(key_id, handler.capability.handler_version)
+    return dataclasses.replace(handler, capability=dataclasses.replace(handler.capability, handler_version=version))
+
+
+def decrypting(handler: RegisteredHandler) -> RegisteredHandler:
+    """Return a handler that decrypts the payload for one of `for_key`, and encrypts its result."""
+
+    def call(payload: msgspec.Raw, context: TaskContext) -> object:
+        plain = read(handler, bytes(payload), context.labels)
+        with encrypting_failures(context.task_id):
+            value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
+        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        return finish(value, context) if _is_pending(value) else result_for(value, context.task_id)
+
+    async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
+        with encrypting_failures(context.task_id):
+            while _is_pending(rest):
+                rest = await rest
+        return result_for(rest, context.task_id)
+
+    return dataclasses.replace(handler, function=call, takes_context=True, payload=Decoder(msgspec.Raw))
+
+
+def _is_pending(value: object) -> bool:
+    return is_awaitable(value) and not was_awaited(value)
+
+
+def result_for(value: object, task_id: str) -> object:
+    """Return the result for a task's value. One that cannot be a result stays as it is, so the runner refuses it."""
+    with suppress(TooLarge, Unfit):
+        text = text_of(value, _LIMITS)
+        return None if text is None else result_with(End(), task_id, **members_for(text.encode()))
+    return value
+
+
+def members_for(text: bytes) -> dict[str, object]:
+    """Return the members that stand for the JSON of a value in a result."""
+    return {ENCRYPTED: encrypt(text)}
+
+
+def members_for_failure(details: object) -> dict[str, object]:
+    """Return the members that stand for the details of a failure in a result. Raises TooLarge and Unfit."""
+    if (text := text_of(details, _LIMITS)) is None:
+        return {}
+    plain = msgspec.json.decode(text)
+    cause = {name: plain[name] for name in _CAUSE if name in plain} if isinstance(plain, dict) else {}
+    return cause | members_for(text.encode())
+
+
+@contextmanager
+def encrypting_failures(task_id: str) -> Iterator[None]:
+    """Encrypt the details of the outcome that a block raises. Of any other exception, Orbit only gets the class."""
+    try:
+        yield
+    except BaseException as error:
+        for one in members(error):
+            if isinstance(one, WorkerFailure | WorkerCancelled) and one.details is not None:
+                with suppress(TooLarge, Unfit):  # the runner refuses such details
+                    one.details = result_with(End(), task_id, **members_for_failure(one.details))
+        raise

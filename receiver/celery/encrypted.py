@@ -1,0 +1,137 @@
+"""Which of Celery's messages are encrypted, and how they are stored.
+
+A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. In
+memory, it is whole, and has `"encrypted": true`. What is stored is its *outline*, which has the names, the ids and the
+times, and has the ciphertext of the whole message in that member. An `end` is encrypted by itself, so that a failure
+can be announced without the key of its message. Waiting tasks have this form, so it may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.utils import json
+
+from orbit.protocol.encrypted import ENCRYPTED
+from receiver.celery import envelope, first_sent
+from receiver.encryption.cipher import encrypt, key_id_of
+from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
+from receiver.encryption.messages import ciphertext_in
+
+if TYPE_CHECKING:
+    from receiver.celery.messages import Message
+
+KEY_ID: Final = "key_id"
+"""The member with which the reference to a large message names the key of that message."""
+
+_READABLE_MEMBERS: Final = ("queue", first_sent.KEY, first_sent.TIME)
+_READABLE_OF_END: Final = ("state", "code", "chord")
+_READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
+"""An application can build the name in `shadow` from the arguments."""
+
+
+@dataclass(slots=True)
+class _Run:
+    is_encrypted: bool
+
+
+_RUN: Final[ContextVar[_Run | None]] = ContextVar("receiver_celery_encrypted", default=None)
+
+
+@contextmanager
+def running(message: Message) -> Iterator[None]:
+    """While an encrypted message runs, encrypt all that it stores and sends."""
+    token = _RUN.set(_Run(ENCRYPTED in message))
+    try:
+        yield
+    finally:
+        _RUN.reset(token)
+
+
+def is_running() -> bool:
+    """Whether an encrypted task runs here."""
+    run = _RUN.get()
+    return run is not None and run.is_encrypted
+
+
+def note_decrypted() -> None:
+    """Treat the running task as encrypted, because it has read an encrypted value, as the task of a chord does."""
+    if (run := _RUN.get()) is not None:
+        run.is_encrypted = True
+
+
+def is_state_encrypted() -> bool:
+    """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
+    return encrypts_all() if _RUN.get() is None else is_running()
+
+
+def as_defined(celery: Any, message: Message) -> Message:
+    """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
+    name = message["headers"]["task"]
+    is_meant = ENCRYPTED not in message and getattr(celery.tasks.get(name), ENCRYPTED, None) is True
+    return message | {ENCRYPTED: True} if is_meant and configured_keys() else message
+
+
+def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
+    """Whether a new message for a task is encrypted. `carried` returns its signatures. Raises InvalidConfiguration.
+
+    The option of the call overrides that of the task, which overrides the setting for all tasks.
+    """
+    if is_running() or _has_option(celery, name, of_call):
+        return True
+    return any(_has_option(celery, *call) for call in _calls_in(carried()))
+
+
+def is_in_use(celery: Any) -> bool:
+    """Whether an application has anything to do with encryption. Raises InvalidConfiguration."""
+    has_task = any(getattr(one, ENCRYPTED, None) for one in celery.tasks.values())
+    return has_task or encrypts_all() or bool(configured_keys())
+
+
+def _has_option(celery: Any, name: str, of_call: object) -> bool:
+    return is_wanted(name, getattr(celery.tasks.get(name), ENCRYPTED, None) if of_call is None else of_call)
+
+
+def _calls_in(value: object) -> Iterator[tuple[str, object]]:
+    """Yield the task and the option of each signature in a value."""
+    if isinstance(value, dict):
+        if isinstance(name := value.get("task"), str) and isinstance(options := value.get("options"), dict):
+            yield name, options.get(ENCRYPTED)
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for one in value:
+            yield from _calls_in(one)
+
+
+def stored(message: Message) -> Message:
+    """Return a message as it is stored. Raises InvalidConfiguration."""
+    if message.get(ENCRYPTED) is not True:
+        return message
+    headers = {name: message["headers"][name] for name in _READABLE_HEADERS if name in message["headers"]}
+    whole = {name: value for name, value in message.items() if name != "end"}
+    outline: Message = {name: message[name] for name in _READABLE_MEMBERS if name in message}
+    outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
+    if not envelope.may_have_steps(message):
+        outline[envelope.NO_STEPS] = True
+    if "end" in message:
+        outline["end"] = stored_end(message["end"])
+    return outline
+
+
+def stored_end(end: Mapping[str, object]) -> dict[str, object]:
+    """Return the `end` of an announcement in its encrypted form. Raises InvalidConfiguration."""
+    return {name: end[name] for name in _READABLE_OF_END if name in end} | {ENCRYPTED: _ciphertext_of(end)}
+
+
+def key_id_for(stored_message: Message) -> str | None:
+    """Return the id of the key that a worker needs for a stored message, or None if it is plain."""
+    ciphertext = ciphertext_in(stored_message) or ciphertext_in(stored_message.get("end"))
+    return stored_message.get(KEY_ID) if ciphertext is None else key_id_of(ciphertext)
+
+
+def _ciphertext_of(part: Mapping[str, object]) -> str:
+    return encrypt(json.dumps(part, separators=(",", ":")).encode())

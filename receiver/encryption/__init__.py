@@ -1,0 +1,6 @@
+"""`encrypted=True`: the keys and the cipher. `receiver.app.encrypted` and `receiver.celery.encrypted` apply them.
+
+keys      reads the settings
+cipher    encrypts, decrypts, and makes the digests by which two encrypted tasks are compared
+messages  decrypts a stored message of Celery, also where Celery is not installed
+"""

@@ -1,0 +1,118 @@
+"""The settings for encryption. As for all others, a variable of the environment overrides Django's setting.
+
+They are read for each use, because a test can override them, and a module with tasks can be imported before them.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import re
+import sys
+from base64 import urlsafe_b64decode
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.settings import Environment, SettingsError
+from orbit.sdk.errors import InvalidConfiguration
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+KEYS_SETTING: Final = "RECEIVER_ENCRYPTION_KEYS"
+ALL_SETTING: Final = "RECEIVER_ENCRYPT_ALL"
+KEYS_VARIABLES: Final = (KEYS_SETTING, f"{KEYS_SETTING}_FILE")
+HOW_TO_MAKE: Final = "`receiver make-key` prints a new one"
+
+_KEY_BYTES: Final = 32
+_KEY: Final = re.compile(r"[\w+/-]{43}=?", re.ASCII)
+_FLAGS: Final = {"1": True, "true": True, "0": False, "false": False, "": False}
+
+
+class Key:
+    """One key. Each purpose has a secret of its own, which is derived from it. `id` is public, and names it."""
+
+    def __init__(self, secret: bytes) -> None:
+        self._secret = secret
+        self.id = self._derive(b"id").hex()[:8]
+
+    def _derive(self, purpose: bytes) -> bytes:
+        """Stored ciphertexts depend on this, so it may never change."""
+        return hmac.digest(self._secret, b"result-inbox " + purpose, "sha512")
+
+    @cached_property
+    def cipher(self) -> AESSIV:
+        """AES-256-SIV. It stays safe if a nonce is repeated, so no number of tasks wears a key out."""
+        from cryptography.hazmat.primitives.ciphers.aead import AESSIV  # most processes never encrypt
+
+        return AESSIV(self._derive(b"cipher"))
+
+    def digest(self, text: bytes) -> bytes:
+        """Return a digest with which nobody can test a guess without this key."""
+        return hmac.digest(self._derive(b"digest"), text, "sha256")
+
+    def __repr__(self) -> str:
+        return f"<Key {self.id}>"
+
+
+def configured_keys() -> tuple[Key, ...]:
+    """Return the keys of this process. The first one encrypts. Raises InvalidConfiguration."""
+    in_environment = tuple(os.environ.get(name, "") for name in KEYS_VARIABLES)
+    if any(in_environment):
+        return _from_environment(in_environment)
+    given = _from_django(KEYS_SETTING) or ()
+    if isinstance(given, str | bytes):
+        return _parse(tuple(_as_text(given).split(",")))
+    if not isinstance(given, list | tuple):
+        raise InvalidConfiguration(f"{KEYS_SETTING}: must be a list of keys, not {type(given).__name__}")
+    return _parse(tuple(map(_as_text, given)))
+
+
+def encrypts_all() -> bool:
+    """Whether the tasks without the option are encrypted too. Raises InvalidConfiguration."""
+    given = os.environ.get(ALL_SETTING) or _from_django(ALL_SETTING) or ""
+    if (flag := _FLAGS.get(str(given).strip().lower())) is None:
+        raise InvalidConfiguration(f"{ALL_SETTING}: must be True or False, or in the environment 1 or 0")
+    return flag
+
+
+def is_wanted(name: str, option: object) -> bool:
+    """Whether a task with this value of the option `encrypted` is encrypted. Raises InvalidConfiguration."""
+    if option is None:
+        return encrypts_all()
+    if not isinstance(option, bool):
+        raise InvalidConfiguration(f"task {name}: encrypted must be True or False")
+    return option
+
+
+@lru_cache(maxsize=4)
+def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
+    """A file is read only once, because a worker tells Orbit only at its start which keys it has."""
+    try:
+        text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
+    except SettingsError as error:
+        raise InvalidConfiguration(str(error)) from None
+    return _parse(tuple(text.split(",")) if text else ())
+
+
+def _from_django(name: str) -> object:
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    is_loaded = settings is not None and (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
+    return getattr(settings, name, None) if is_loaded else None
+
+
+def _as_text(value: object) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+
+
+@lru_cache(maxsize=4)
+def _parse(texts: tuple[str, ...]) -> tuple[Key, ...]:
+    keys: dict[str, Key] = {}
+    for number, text in enumerate(map(str.strip, texts), start=1):
+        if not _KEY.fullmatch(text):
+            raise InvalidConfiguration(
+                f"{KEYS_SETTING}: key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
+            )
+        key = Key(urlsafe_b64decode(text.rstrip("=") + "="))
+        keys.setdefault(key.id, key)
+    return tuple(keys.values())

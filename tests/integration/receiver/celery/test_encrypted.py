@@ -1,0 +1,84 @@
+"""Encrypted tasks of Celery, with `run_tasks`. embedded/test_encrypted.py has a real worker."""
+
+from asyncio import to_thread
+
+import pytest
+from celery import chord
+from celery.exceptions import ChordError
+
+from orbit.sdk import InvalidConfiguration
+from receiver.testing import run_tasks
+from tests.support.database.revealing import NEW_KEY, OLD_KEY, tables_with
+from tests.support.receiver import secret_jobs as jobs
+from tests.support.receiver.secret_jobs import CANVASES, echo, log_in
+
+SECRET = "correct-horse-battery-staple"
+
+
+@pytest.fixture(autouse=True)
+def sender(monkeypatch, shop):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", OLD_KEY)
+
+
+async def outcome(shop, result):
+    while await run_tasks(jobs.celery, dsn=shop.dsn, raise_errors=False):
+        pass
+    return await to_thread(result.get, timeout=0, propagate=False)
+
+
+@pytest.mark.parametrize("name", CANVASES)
+async def test_a_canvas_comes_to_its_value_and_no_table_reveals_it(shop, name):
+    canvas, expected = CANVASES[name](SECRET)
+    assert repr(await outcome(shop, await to_thread(canvas.apply_async))) == repr(expected)
+    assert await tables_with(shop.sql, SECRET) == []
+
+
+async def test_the_failure_of_a_chord_does_not_reveal_that_of_its_member(shop):
+    failure = await outcome(shop, await to_thread(chord([jobs.refuse.s(SECRET)], echo.s()).delay))
+    assert (type(failure), SECRET in str(failure)) == (ChordError, True)
+    assert await tables_with(shop.sql, SECRET) == []
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+async def test_a_task_without_the_option_stays_readable(shop, serializer):
+    await outcome(shop, await to_thread(echo.apply_async, [SECRET], serializer=serializer, argsrepr="()"))
+    assert {"receiver_outbox", "receiver_results"} <= set(await tables_with(shop.sql, SECRET))
+
+
+async def test_one_setting_encrypts_all_tasks_unless_they_refuse(shop, monkeypatch):
+    monkeypatch.setenv("RECEIVER_ENCRYPT_ALL", "1")
+    assert await outcome(shop, await to_thread(echo.delay, SECRET)) == SECRET
+    assert await tables_with(shop.sql, SECRET) == []
+    await outcome(shop, await to_thread(echo.apply_async, [SECRET], encrypted=False))
+    assert "receiver_results" in await tables_with(shop.sql, SECRET)
+
+
+@pytest.mark.parametrize("keys", ["", "too short", f"{OLD_KEY},"])
+@pytest.mark.parametrize("name", ["task", "plain step before it", "pickled step before it", "plain members", "map"])
+async def test_a_sender_without_a_valid_key_writes_nothing(shop, monkeypatch, name, keys):
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", keys)
+    with pytest.raises(InvalidConfiguration, match="RECEIVER_ENCRYPTION_KEYS") as raised:
+        await to_thread(CANVASES[name](SECRET)[0].apply_async)
+    assert OLD_KEY not in str(raised.value)
+    assert await shop.sql("SELECT 1 FROM receiver_outbox") == []
+
+
+async def test_a_chain_goes_on_across_a_change_of_key(shop, monkeypatch):
+    result = await to_thread((log_in.s(SECRET) | echo.s()).delay)
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", f"{NEW_KEY},{OLD_KEY}")
+    assert await outcome(shop, result) == SECRET
+
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", NEW_KEY)
+    assert await to_thread(jobs.celery.AsyncResult(result.id).get, timeout=0) == SECRET
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", OLD_KEY)
+    with pytest.raises(InvalidConfiguration, match="lacks the key"):
+        await to_thread(jobs.celery.AsyncResult(result.id).get, timeout=0)
+
+
+async def test_a_changed_ciphertext_is_not_run(shop):
+    await to_thread(jobs.heard.delay, SECRET)
+    change = """REGEXP_REPLACE(request, '("encrypted":"[0-9a-f]{8}:)....', '$1AAAA')"""
+    await shop.sql(f"UPDATE receiver_outbox SET request = {change}")
+    (event,) = await run_tasks(jobs.celery, dsn=shop.dsn, raise_errors=False)
+    assert (event.state, event.error_code, await shop.notes()) == ("FAILED", "INVALID_PAYLOAD", [])
