@@ -70,6 +70,9 @@ def status() -> None:
     `verdict` is the sentence on the dashboard's first page. `tasks_failed` counts those that no retry has replaced,
     also with exactly_once.
 
+    With `receiver work --beat`, `beat_in_charge` is the worker that runs Celery's scheduler, and `beat_entries` has the
+    last run of each entry, up to 1,000. It is a problem if the scheduler fails, or if nobody is in charge for a minute.
+
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
     estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.

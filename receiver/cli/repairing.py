@@ -36,6 +36,8 @@ def dismiss() -> None:
     Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
     results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
     be doubled, missing or wrong. What happens again is reported again.
+
+    Also run it after the last worker with --beat has stopped for good, so that nobody is expected to be in charge.
     """
 
 

@@ -11,7 +11,9 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
 from receiver.flows.repairs import dismiss_lost
+from receiver.inbox.state import CALL_S
 from receiver.observe import mistakes
+from receiver.observe.beat import BeatRows
 from receiver.outbox.rows import Outbox
 from receiver.restore.gone import Gone
 from receiver.settings import load_consume
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Dismiss the lost results and chords, the mistakes and the tasks that a replay has changed, and name them."""
+    """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
     configure_logging("WARNING")
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
@@ -32,6 +34,7 @@ async def dismiss(settings: ConsumeSettings) -> None:
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
         chords = await dismiss_lost(lane, settings.credentials.queue_id)
+        schedule = await BeatRows(lane, settings.scope, budget_s=CALL_S).dismiss()
     if gone:
         say(f"at least {len(gone)} lost results")
     for one in found:
@@ -40,4 +43,6 @@ async def dismiss(settings: ConsumeSettings) -> None:
         say(printable(f"tasks that had other arguments in a replay: {' '.join(changed)}"))
     if chords:
         say(printable(f"chords whose callbacks are lost: {' '.join(chords)}"))
-    write_lines(f"dismissed={len(found) + bool(gone) + bool(changed) + bool(chords)}")
+    if schedule:
+        say("no worker is in charge of Celery's schedule")
+    write_lines(f"dismissed={len(found) + bool(gone) + bool(changed) + bool(chords) + schedule}")

@@ -179,7 +179,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
             detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
             yield Check(State.WARNING if "gone_at_least" in facts else State.OK, "events", detail)
         for one in found:
-            name = {"Orbit": "subscription", "outbox": "outbox"}.get(one.source, "events")
+            name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(one.source, "events")
             yield Check(State.WARNING, name, one.title, one.todo)
 
 

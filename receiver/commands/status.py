@@ -32,6 +32,8 @@ from receiver.observe.tasks.summary import summary_of, verdict_on
 from receiver.settings import load_consume
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from orbit.runtime.monitor import Address
     from receiver.observe.tasks.queues import Queues
     from receiver.observe.tasks.summary import Summary
@@ -46,6 +48,8 @@ _LAST_FIELDS: Final = (
 )
 """These are printed after the fields that earlier releases had, so that scripts find those in their places."""
 _FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
+_BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
+ENTRIES_SHOWN: Final = 20
 
 
 @with_settings(load_consume)
@@ -56,7 +60,7 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     wrong = found["problems"]
     repeat, notes = None, []
     if not as_json:
-        notes = found.pop("notes", [])
+        notes = [*found.pop("notes", []), *_entry_lines(found.pop("beat_entries", []))]
         found.pop("flows", None)
         repeat = found.pop("tasks_not_started_command", None)
         found.pop("outbox_changed_keys", None)
@@ -87,6 +91,15 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
             say("the queue is paused, so no task starts; to go on, run: orbit queue resume")
     if wrong:
         raise SystemExit(FAILURE)
+
+
+def _entry_lines(entries: list[dict[str, Any]]) -> Iterator[str]:
+    """Tell the last runs of Celery's schedule. Those that could not be sent come first, so that they are shown."""
+    for one in sorted(entries, key=lambda one: one["error"] is None)[:ENTRIES_SHOWN]:
+        unsent = f", which could not be sent: {one['error']}" if one["error"] else ""
+        yield f"last run of {one['name']}: {one['last_run_at'] or 'never'}{unsent}"
+    if len(entries) > ENTRIES_SHOWN:
+        yield "the schedule has more entries; see: receiver status --json"
 
 
 async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
@@ -122,6 +135,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         if any(one.is_capped for one in failed):
             found["tasks_failed_capped"] = True
         found["verdict"] = verdict_on(surveyed.all_problems, summary).sentence
+    found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]

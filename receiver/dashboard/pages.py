@@ -15,13 +15,15 @@ from orbit.protocol.celery import has_end, has_message, is_hashed, without_end
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import OrbitError
+from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
 from receiver.explanations import sentence
+from receiver.inbox.beat import MOST_ENTRIES
+from receiver.observe.beat import BeatRows, beat_problems
 from receiver.observe.survey import survey
 from receiver.observe.tasks.history import find, find_earlier_step, history_for, is_ref
 from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.reader import SHARED_HANDLERS, Reader
+from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import summary_of, verdict_on
 
@@ -170,9 +172,23 @@ async def workers(reader: Reader, _: Visit) -> Content:
 
 
 async def schedules(reader: Reader, visit: Visit) -> Content:
-    """Show the schedules, each with its last task."""
-    page = await reader.client.list_schedules(after=visit.fields.get("after") or None, limit=PAGE)
+    """Show our schedules, each with its last task, and Celery's schedule if the workers run it."""
+    after = visit.fields.get("after") or None
+    beat = BeatRows(reader.lanes, reader.settings.scope, budget_s=ANSWER_S)
+    lease = None if after else await beat.lease()
+    values: dict[str, object] = {
+        "lease": lease,
+        "problems": list(beat_problems(lease)),
+        "entries": await beat.entries(lease),
+        "most_entries": MOST_ENTRIES,
+    }
+    try:
+        page = await reader.client.list_schedules(after=after, limit=PAGE)
+    except HTTPError as error:
+        if lease is None or error.code != ErrorCode.PERMISSION_DENIED:  # Celery's schedule needs no permission
+            raise
+        return Content("schedules.html", values | {"schedules": []})
     runs = await reader.runs([one.last_task_id for one in page.schedules if one.last_task_id])
     tasks = {run.task.task_id: one for run, one in zip(runs, await reader.of_runs(runs), strict=True)}
     rows = [(one, tasks.get(one.last_task_id or "")) for one in page.schedules]
-    return Content("schedules.html", {"schedules": rows, "after": page.next or None})
+    return Content("schedules.html", values | {"schedules": rows, "after": page.next or None})

@@ -1,4 +1,4 @@
 """What people and monitoring see of a receiver: metrics, problems, its tasks and the page.
 
-Only `mistakes` writes rows.
+Only `mistakes` and `beat` write rows.
 """

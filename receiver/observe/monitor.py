@@ -18,6 +18,7 @@ from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.flows.reading import Flows, Overview
 from receiver.inbox.outcome import Outcome
+from receiver.observe.beat import BeatRows, is_working
 from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
     from receiver.handler.mistakes import Mistakes
+    from receiver.inbox.beat import Lease
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
     from receiver.observe.node import NodeReader
@@ -99,6 +101,7 @@ class Monitor:
         self.stalled: Callable[[], str | None] = lambda: None
         """Returns why another part of the process needs a restart, or None."""
         self._unsent = Recent(self._summarise, every_s=COUNT_EVERY_S)
+        self._beat = Recent(self._read_lease, every_s=COUNT_EVERY_S)
 
     @property
     def pages(self) -> Pages:
@@ -110,6 +113,7 @@ class Monitor:
         await self._database.close()
         await self._quarantined.close()
         await self._unsent.close()
+        await self._beat.close()
         await self.waiting.close()
 
     def add_check(self, name: str, problem: Callable[[], str | None]) -> None:
@@ -155,7 +159,8 @@ class Monitor:
             await self._database.get()
         waiting = await self.quarantined()
         unsent = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
-        return chain(self._collect(waiting), self._of_outbox(unsent))
+        lease = None if unsent is None else await self._beat.get()
+        return chain(self._collect(waiting), self._of_outbox(unsent), self._of_beat(lease))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
@@ -191,6 +196,20 @@ class Monitor:
         except DatabaseError:
             return None
         return summary or Summary(), flows or Overview()
+
+    async def _read_lease(self) -> Lease | None:
+        try:
+            return await BeatRows(self.lanes, self._store.scope, budget_s=ANSWER_S).lease()
+        except DatabaseError:
+            return None
+
+    def _of_beat(self, lease: Lease | None) -> Iterator[Metric]:
+        yield metrics.gauge(
+            "receiver_beat_in_charge",
+            "1 while this worker runs Celery's scheduler; 0 if it was the last one, or if the scheduler fails.",
+            {} if lease is None else {lease.holder.worker: is_working(lease)},
+            "worker",
+        )
 
     def _of_outbox(self, unsent: tuple[Summary, Overview] | None) -> Iterator[Metric]:
         yield metrics.counter(

@@ -12,6 +12,7 @@ from orbit.terminal.shell import option
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.observe.beat import beat_problems
 from receiver.observe.flows import flow_problems
 from receiver.observe.tally import FAILURES
 from receiver.outbox.rows import MOST as COUNTED
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from receiver.flows.reading import Overview
+    from receiver.inbox.beat import Lease
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.outbox.rows import Listed, Summary
@@ -86,13 +88,14 @@ def problems(
     outbox: Summary | None = None,
     lost_tasks: Listed | None = None,
     flows: Overview | None = None,
+    beat: Lease | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
     event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
-    submitted, but Orbit does not have them.
+    submitted, but Orbit does not have them. `beat` is the lease of the workers with `--beat`.
     """
     found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
@@ -154,6 +157,8 @@ def problems(
     if flows is not None and not paused:
         # A replay may still bring back a chord.
         found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=UNSENT_S)
+    if not paused:  # the lease is that of the backup
+        found += beat_problems(beat)
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
             found.append(

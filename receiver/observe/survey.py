@@ -17,6 +17,7 @@ from receiver.explanations import sentence
 from receiver.flows.reading import Flows
 from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
+from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
@@ -79,10 +80,11 @@ async def survey(
 ) -> Survey:
     """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
 
-    For a page it `is_brief`: it does not count the events of the last day, and asks Orbit only for some waiting tasks.
+    For a page it `is_brief`: it does not count the events of the last day, reads no entries of Celery's schedule, and
+    asks Orbit only for some waiting tasks.
     """
     database, backlog = await asyncio.gather(
-        answered(_database(lanes, client, settings, counts_day=not is_brief)),
+        answered(_database(lanes, client, settings, is_brief=is_brief)),
         answered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
     loss: dict[str, Any] | str = {}
@@ -169,7 +171,7 @@ async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
 
 
 async def _database(
-    lane: LanePool, client: OrbitClient, settings: ConsumeSettings, *, counts_day: bool
+    lane: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
 ) -> dict[str, Any] | str:
     queries = Queries(lane, **settings.scope, budget_s=ANSWER_S)
     tables = await queries.tables()
@@ -178,11 +180,15 @@ async def _database(
         if table not in tables.sizes:
             return f"there is no table {table}; {_NO_TABLE}"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
+    beat = BeatRows(lane, settings.scope, budget_s=ANSWER_S)
+    if lease := await beat.lease():
+        found |= beat_fields(lease, [] if is_brief else await beat.entries(lease))
     found[SIGNS] = {
         "mistakes": await recorded(lane, settings),
         "paused": bool(await is_paused(lane, settings.scope)),
         "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
         "flows": await Flows(lane, settings.credentials.queue_id, budget_s=ANSWER_S).overview(),
+        "beat": lease,
     }
     found["quarantined"] = None
     if not await lane.read(check_quarantine, budget_s=ANSWER_S):
@@ -192,7 +198,7 @@ async def _database(
         found["quarantined"] = len(waiting)
     try:
         oldest, newest = await queries.times()
-        if tables.searchable and counts_day:
+        if tables.searchable and not is_brief:
             (found["stored_last_24_h"],) = await queries.stored([(tables.now - DAY, tables.now + DAY)])
     except TooLarge as error:
         return found | {"note": str(error)}

@@ -15,6 +15,7 @@ from orbit.sdk import OrbitError
 from receiver.flows.reading import Flows, Overview
 from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
+from receiver.observe.beat import BeatRows
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
 from receiver.outbox.rows import Outbox, Summary
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
+    from receiver.inbox.beat import Lease
     from receiver.inbox.queries import StoredEvent, Tables
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import Entry
@@ -70,6 +72,7 @@ class Stored(NamedTuple):
     paused: bool
     unsent: Summary | None
     flows: Overview | None
+    beat: Lease | None
 
 
 class Day(NamedTuple):
@@ -144,14 +147,15 @@ class Facts:
         paused = bool(await is_paused(self.lanes, self.settings.scope))
         unsent = await self.outbox.summary()
         flows = await self.flows.overview()
+        beat = await BeatRows(self.lanes, self.settings.scope, budget_s=ANSWER_S).lease()
         try:
             if tables.searchable:
                 events = await self.queries.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.queries.times()
-                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent, flows)
+                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent, flows, beat)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused, mistakes, paused, unsent, flows)
+        return Stored(tables, None, None, None, refused, mistakes, paused, unsent, flows, beat)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

@@ -154,6 +154,7 @@ class Pages:
             paused=known is not None and known.paused,
             outbox=None if known is None else known.unsent,
             flows=None if known is None else known.flows,
+            beat=None if known is None else known.beat,
         )
         return self._content(
             "overview.html",

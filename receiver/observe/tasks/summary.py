@@ -13,10 +13,11 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.dashboard import get_task_figures
+from receiver.observe.beat import BeatRows
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished_outside
 from receiver.observe.tasks.queues import Kind
-from receiver.observe.tasks.reader import SHARED_HANDLERS
+from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS
 from receiver.observe.tasks.state import Action, Place, State
 from receiver.observe.waiting import UNKNOWN
 
@@ -123,10 +124,15 @@ async def summary_of(reader: Reader) -> Summary:
         queues,
         unserved,
         figures,
-        await _failing_schedules(reader),
+        [*await _failing_schedules(reader), *await _failing_beat_entries(reader)],
         paused,
         lacking_keys(reader.queues, figures),
     )
+
+
+async def _failing_beat_entries(reader: Reader) -> list[str]:
+    beat = BeatRows(reader.lanes, reader.settings.scope, budget_s=ANSWER_S)
+    return [one.name for one in await beat.entries(await beat.lease()) if one.error]
 
 
 async def _failing_schedules(reader: Reader) -> list[str]:

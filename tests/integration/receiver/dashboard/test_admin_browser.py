@@ -6,9 +6,12 @@ from itertools import product
 import pytest
 from celery import chord
 
+from receiver.inbox.beat import LEASE_NAME
+from receiver.setup.binding import DATABASE_ID
 from tests.support.browser import BIDI, SCREENSHOTS, watched
 from tests.support.django_admin.site import PASSWORD, TASKS, installed
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.beat_rows import JUST_RENEWED, write_entry, write_lease
 from tests.support.receiver.troubled_jobs import celery, charge, credit, echo, mail, ship
 
 pytestmark = pytest.mark.long
@@ -121,6 +124,27 @@ async def test_each_page_fits_and_follows_the_theme(site, server, busy, alice, c
         dark = await colour_of(tab)
         await tab.page.locator(".theme-toggle").click()
         assert await colour_of(tab) != dark, "the admin's switch wins over the system"
+
+
+async def test_celerys_schedule_fits_and_stays_text(site, server, chromium):
+    (scope,) = await site.sql(
+        "SELECT DISTINCT consumer_name, queue_id FROM receiver_state WHERE name = %s", DATABASE_ID
+    )
+    await write_entry(site.admin, scope, "tidy up")
+    await write_entry(site.admin, scope, "celery.backend_cleanup", task="celery.backend_cleanup", runs=0)
+    await write_entry(site.admin, scope, HOSTILE, task=f"shop.{HOSTILE}", schedule=HOSTILE, error="EncodeError")
+    try:
+        async with watched(chromium) as tab:
+            await log_in(tab, server)
+            for size, age_s in (("wide", JUST_RENEWED), ("narrow", 600)):
+                await write_lease(site.admin, scope, age_s=age_s, worker=HOSTILE)
+                await tab.page.set_viewport_size(SIZES[size])
+                await tab.open(f"{server.url}{TASKS}schedules")
+                assert (await tab.text()).count(MARKUP) == 4
+                assert (await tab.page.locator("main img").count(), await tab.reversed_words()) == (0, []), size
+                assert await tab.overflow() == 0, size
+    finally:
+        await site.sql("DELETE FROM receiver_state WHERE name = %s", LEASE_NAME)
 
 
 async def colour_of(tab):

@@ -68,7 +68,8 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         assert metrics["receiver_connected"] == 1
         assert metrics["receiver_last_applied_timestamp_seconds"] > 0
         assert 1 <= metrics["receiver_commits_total"] <= 5
-        assert metrics.families("receiver_") == documented("receiver_") | {"receiver_tasks_waiting": set()}  # no App
+        without_app = {"receiver_tasks_waiting": set(), "receiver_beat_in_charge": set()}
+        assert metrics.families("receiver_") == documented("receiver_") | without_app
 
         await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
         answer = await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code != 200)
