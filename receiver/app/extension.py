@@ -30,6 +30,8 @@ class WorkOptions(NamedTuple):
     concurrency: int | None
     processes: bool | None
     hostname: str | None
+    beat: bool = False
+    scheduler: str | None = None
 
 
 class Companion(Protocol):

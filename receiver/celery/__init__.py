@@ -39,6 +39,7 @@ chords         writes a chord as a join, and sends or fails its callback
 unlock         lets that job appear to the application as a task of Celery
 preflight      checks the tables and the other workers before a worker with that backend starts
 worker         follows the settings of Celery's worker, and sends its signals
+beat           lets workers take turns at running Celery's scheduler
 bootsteps      runs the application's own steps of that worker and of its consumer
 children       makes a child process look like one of Celery's pool
 printing       gives what a task prints to the log

@@ -63,6 +63,13 @@ class CeleryExtension(Extension):
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Follow the settings of Celery's worker."""
         if app.celery is None:
+            if options.beat:
+                from orbit.sdk.errors import InvalidConfiguration
+
+                raise InvalidConfiguration(
+                    "--beat and RECEIVER_BEAT run Celery's scheduler, but this worker has no Celery app; leave them"
+                    " out, because an App's own schedules run without them"
+                )
             return None
         from orbit.sdk.runner.service import registry_of
         from receiver.celery.worker import Worker

@@ -38,12 +38,15 @@ def in_task(context: TaskContext) -> AbstractContextManager[None]:
 def call(function: Callable[..., T], *arguments: object) -> T:
     """Call a function that writes a task, or reads one. The task keeps its key, so a repetition cannot double it."""
     # Beat never sends a failed message again, so it waits without end. A signal still stops it.
-    with waiting(Waiter(Event().wait)) if _is_in_beat() else nullcontext():
+    with waiting(Waiter(Event().wait)) if is_in_beat() else nullcontext():
         return repeat(partial(function, *arguments), _can_repeat)
 
 
-def _is_in_beat() -> bool:
-    """The signal `beat_init` cannot tell, because under `celery --quiet` it is sent before the transport is loaded."""
+def is_in_beat() -> bool:
+    """Whether the caller is Celery's beat.
+
+    The signal `beat_init` cannot tell, because under `celery --quiet` it is sent before the transport is loaded.
+    """
     if (beat := sys.modules.get("celery.beat")) is None:
         return False
     callers = (frame.f_code for frame, _ in traceback.walk_stack(inspect.currentframe()))

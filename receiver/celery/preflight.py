@@ -20,6 +20,8 @@ from receiver.inbox.schema import receiver_joins, receiver_members, receiver_out
 from receiver.inbox.state import CALL_S
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from sqlalchemy import Table
 
     from orbit.mysql.pool import LanePool
@@ -31,13 +33,13 @@ _NAMED: Final = 10
 _log: Final = get_logger(__name__)
 
 
-async def check_tables(lanes: LanePool) -> None:
-    """Raise StartRefused if no end could be written, although its task would have run. Safe to cancel.
+async def check_tables(lanes: LanePool, feature: str = "the result backend", tables: Sequence[Table] = _TABLES) -> None:
+    """Raise StartRefused if a feature could not write its tables, such as the end of a task that has run.
 
-    Also raises NotCommitted and CommitUnconfirmed.
+    Also raises NotCommitted and CommitUnconfirmed. Safe to cancel.
     """
     missing, denied = [], []
-    for table in _TABLES:
+    for table in tables:
         try:
             await lanes.run(partial(_use_without_rows, table), budget_s=CALL_S)
         except NotCommitted as error:
@@ -49,12 +51,12 @@ async def check_tables(lanes: LanePool) -> None:
                 raise
     if denied:  # with privileges on single tables, MySQL does not tell whether a table exists
         raise StartRefused(
-            f"the result backend needs SELECT, INSERT and UPDATE on {', '.join(denied)}; run `receiver migrate` if you"
+            f"{feature} needs SELECT, INSERT and UPDATE on {', '.join(denied)}; run `receiver migrate` if you"
             " have not yet, and grant these privileges to the receiver's account"
         )
     if missing:
         raise StartRefused(
-            f"the result backend needs {', '.join(missing)}, which the database lacks; run `receiver migrate` or"
+            f"{feature} needs {', '.join(missing)}, which the database lacks; run `receiver migrate` or"
             " Django's migrate"
         )
 

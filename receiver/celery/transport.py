@@ -11,7 +11,7 @@ from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
-from receiver.celery import first_sent, in_tests, writing
+from receiver.celery import first_sent, in_tests, outages, writing
 from receiver.celery.apps import sender_of
 from receiver.celery.control.refused import NotOffered
 from receiver.celery.declared import Declared
@@ -74,6 +74,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         sent = first_sent.members_for(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **sent})
+        if outages.is_in_beat():
+            from receiver.celery.beat import separate
+
+            separate.warn_of_workers()
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""

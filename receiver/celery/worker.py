@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
     from receiver.app.extension import WorkOptions
+    from receiver.celery.beat.turns import Beat
     from receiver.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)
@@ -82,6 +83,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         for what, todo in _not_offered(celery, pool, forks=self._forks):
             _log.warning("setting of Celery has no effect", setting=what, todo=todo)
         self._finish_setup()
+        self._beat = self._prepare_beat(options) if options.beat else None
         if self._forks:  # only once, because all children are copies of the process as it is now
             signals.worker_before_create_process.send(sender=self)
 
@@ -94,6 +96,11 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         if app.queues or removed:
             app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
         self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
+
+    def _prepare_beat(self, options: WorkOptions) -> Beat:
+        from receiver.celery.beat.turns import Beat  # other workers need none of it
+
+        return Beat(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
 
     def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
         if solo and not given_concurrency:
@@ -149,21 +156,24 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             yield
 
     async def check_start(self, lanes: LanePool) -> None:
-        """Raise StartRefused or DatabaseError if our result backend cannot work. Safe to cancel."""
+        """Raise StartRefused or DatabaseError if our result backend or the scheduler cannot work. Safe to cancel."""
+        if self._beat is not None:
+            await self._beat.check_start(lanes)
         if backend.is_used_by(self.app):
             await preflight.check_tables(lanes)
             await preflight.check_peers(self.app)
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
-        """Run the bootsteps and remote control, and send the signals.
+        """Run the bootsteps, remote control and the scheduler, and send the signals.
 
         After a cancellation, what has begun runs on in its thread.
         """
         remote_control = self._remote_control(shutdown, settings, lanes)
+        beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         try:
-            async with remote_control, self._ready(shutdown):
+            async with remote_control, self._ready(shutdown), beat:
                 with self._redirected():
                     yield
         finally:

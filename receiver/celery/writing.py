@@ -34,6 +34,9 @@ _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
+_KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[Write]]] | None]] = ContextVar(
+    "receiver_celery_kept", default=None
+)
 _ON_LOOP: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
@@ -67,6 +70,17 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submissi
         write(one)
 
 
+@contextmanager
+def keeping() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]]]:
+    """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
+    kept: list[tuple[dict[str, Any] | None, Sequence[Write]]] = []
+    token = _KEPT.set(kept)
+    try:
+        yield kept
+    finally:
+        _KEPT.reset(token)
+
+
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
     headers = message["headers"]
@@ -75,7 +89,7 @@ def publish(celery: Any, message: Message) -> None:
         if (collector := collector_for(headers, joins=joins)) is not None:
             task = submission(celery, message)
             collector.add(task, rows_of(task), headers)
-        elif joins or _held_with(headers) is not None:
+        elif joins or _held_with(headers) is not None or _KEPT.get() is not None:
             send(headers, submission(celery, message))
         else:
             _commit_at_once(celery, message)
@@ -157,6 +171,9 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
 
 def write_row(row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True) -> Any:
     """Like `write`, for a row of `rows_of` or for statements alone. Return the result of the session of `joining`."""
+    if (kept := _KEPT.get()) is not None:
+        kept.append((row, before))
+        return None
     call, session = CURRENT.get(), _SESSION.get()
     if session is not None and joins:
         from receiver.celery import sessions

@@ -12,7 +12,7 @@ from receiver.cli.options import LOG_LEVEL
 
 _NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
 _INSTEAD: Final = {
-    "-B --beat -s --schedule --schedule-filename --scheduler": "run `celery beat` as a process of its own",
+    "-s --schedule --schedule-filename": "leave it out, because --beat keeps its state in the database",
     "-P --pool": "use --processes or --threads, or Celery's setting worker_pool",
     "-E --events --task-events": "there are no events; use --page, or the metrics of --http",
     "-X --exclude-queues": "name the other queues with --queues",

@@ -99,6 +99,15 @@ def consume() -> None:
     type=click.IntRange(1, CAPACITY_MAX),
     help="How many tasks run at a time; by default the app's 4, or Celery's setting.",
 )
+@click.option(
+    "--beat",
+    "-B",
+    is_flag=True,
+    envvar="RECEIVER_BEAT",
+    show_envvar=True,
+    help="Also run Celery's scheduler. Any number of workers can have this; one at a time is in charge.",
+)
+@click.option("--scheduler", help="With --beat: the scheduler's class, instead of Celery's setting beat_scheduler.")
 @queues_option
 @processes_options
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")

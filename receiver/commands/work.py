@@ -64,6 +64,8 @@ def work(
     name: str | None,
     celery_app: str | None,
     hostname: str | None,
+    beat: bool,
+    scheduler: str | None,
     concurrency: int | None,
     queues: tuple[str, ...],
     processes: bool | None,
@@ -89,7 +91,9 @@ def work(
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
     # Django's settings can have their variables.
-    http, page, page_buttons = itemgetter("http", "page", "page_buttons")(current_options())
+    beat, http, page, page_buttons = itemgetter("beat", "http", "page", "page_buttons")(current_options())
+    if scheduler and not beat:
+        raise click.UsageError("--scheduler needs --beat")
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     settings = read_settings(load_consume)
@@ -99,7 +103,7 @@ def work(
         fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
     try:
         app.queues = queues or app.queues
-        options = WorkOptions(concurrency, processes, hostname)
+        options = WorkOptions(concurrency, processes, hostname, beat, scheduler)
         companions = [one for extension in EXTENSIONS if (one := extension.prepare_worker(app, options)) is not None]
         app.concurrency = concurrency or app.concurrency
         app.taken()

@@ -24,8 +24,8 @@ from tests.support.receiver.process import (
 TABLES = {"docs/reference/receiver.md": "Environment", "docs/reference/sdk.md": "Settings"}
 ANY_PORT = "127.0.0.1:0"
 PASSWORD = "a password of some length"
-PROVED = {"DJANGO_SETTINGS_MODULE", "RECEIVER_SHARED_OUTBOX"}
-"""The second is for senders, and celery/test_tenants.py has its proof. `proves` adds the others."""
+PROVED = {"DJANGO_SETTINGS_MODULE", "RECEIVER_SHARED_OUTBOX", "RECEIVER_BEAT"}
+"""celery/test_tenants.py and celery/test_beat_django.py have the proofs of the last two. `proves` adds the others."""
 
 REFUSED = [
     ("RECEIVER_MAX_CONNECTIONS", 1, "work", "from 2 to 1000"),

@@ -74,7 +74,7 @@ async def test_celerys_options_a_time_limit_as_text_and_steps_that_cannot_run(va
 
 
 @pytest.mark.parametrize(
-    ("option", "instead"), [("-B", "celery beat"), ("-Ofair", "leave"), ("--pool=solo", "--threads")]
+    ("option", "instead"), [("--schedule=file", "in the database"), ("-Ofair", "leave"), ("--pool=solo", "--threads")]
 )
 async def test_another_option_of_celery_says_what_to_use(option, instead):
     (answer,) = await ran(f"work {option}", variables={})

@@ -1,0 +1,162 @@
+"""Make a scheduler of Celery commit each run: its tasks, its time of last run, and a check of the lease.
+
+Celery's `tick` decides what is due. It calls `reserve`, which advances the entry in memory, and then `apply_entry`,
+which sends the task and only logs an exception. So the transaction surrounds `apply_entry`.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
+
+from celery.beat import Scheduler, SchedulingError
+
+from orbit.runtime.exceptions import class_name, line_of
+from orbit.runtime.logs import get_logger
+from receiver.celery import writing
+from receiver.celery.beat import entries, lease
+from receiver.celery.beat.connections import may_pass, own_transaction
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from contextlib import AbstractContextManager
+
+    from receiver.celery.beat.connections import Writer
+    from receiver.celery.beat.entries import Row
+
+_log: Final = get_logger(__name__)
+
+
+class Turn(Protocol):
+    """What a scheduler needs of the process that runs it."""
+
+    scope: Mapping[str, str]
+    token: str
+
+    def ticked(self, pause_s: float) -> None:
+        """Learn that the scheduler has finished a step, and takes the next one after a pause."""
+
+    def end(self, failure: str | None = None) -> NoReturn:
+        """End the turn at once. An exception would not do, because the application's scheduler could catch it."""
+
+
+class Run(NamedTuple):
+    """A due run: the entry's number of runs before it, and the entry as it is afterwards."""
+
+    runs_before: int
+    advanced: Any
+
+
+class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
+    """Comes before the application's scheduler among the bases of a class. A subclass says where the state is."""
+
+    turn: ClassVar[Turn]
+    remember_s: ClassVar[int]
+    """How long the row of an entry that was removed is kept."""
+
+    _reserved: Run | None = None
+    _is_sending = False
+    _send_error: BaseException | None = None
+
+    def _transaction_of(self, run: Run) -> AbstractContextManager[Writer]:
+        """Return the transaction for a run."""
+        raise NotImplementedError
+
+    def _save_run(self, writer: Writer, run: Run) -> Row:
+        """Store what the scheduler must know of a run besides its row, and return that."""
+        raise NotImplementedError
+
+    def _load_rows(self, stored: Mapping[str, Row]) -> Iterable[Row]:
+        """Take from the stored rows what the scheduler must know, and return the rows for its present entries."""
+        raise NotImplementedError
+
+    def tick(self, *arguments: Any, **options: Any) -> Any:
+        """Send at most one due run, and return the seconds until the next call."""
+        pause_s = super().tick(*arguments, **options)
+        self.turn.ticked(max(pause_s or 0, 0))
+        return pause_s
+
+    def populate_heap(self, *arguments: Any, **options: Any) -> None:
+        """Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`."""
+        scope = self.turn.scope
+        with own_transaction() as writer:
+            stored = entries.read(writer, scope, self.remember_s)
+        wanted = list(self._load_rows(stored))
+        with self._in_charge(own_transaction()) as writer:
+            entries.replace_all(writer, scope, stored, wanted)
+            entries.delete_forgotten(writer, scope, self.remember_s)
+        super().populate_heap(*arguments, **options)
+
+    def reserve(self, entry: Any) -> Any:
+        """Advance an entry in memory."""
+        runs_before = entry.total_run_count
+        advanced = super().reserve(entry)
+        self._reserved = Run(runs_before, advanced)
+        return advanced
+
+    def apply_entry(self, entry: Any, *arguments: Any, **options: Any) -> None:
+        """Commit a run. A subclass can send several tasks for it, such as one for each tenant."""
+        self._commit_reserved(partial(super().apply_entry, entry, *arguments, **options))
+
+    def apply_async(self, entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
+        """Send an entry's task. A scheduler with its own `tick` may call this instead of `apply_entry`."""
+        if not self._is_sending:
+            entry = self.reserve(entry) if advance else entry
+            return self._commit_reserved(partial(self.apply_async, entry, producer, advance=False, **options))
+        try:
+            return super().apply_async(entry, producer=producer, advance=advance, **options)
+        except Exception as error:
+            self._send_error = (error.__context__ or error) if isinstance(error, SchedulingError) else error
+            raise
+
+    def _commit_reserved(self, send: Callable[[], Any]) -> Any:
+        """Commit what `send` sends. As in Celery, a run that cannot be sent is left out, so that it blocks no other."""
+        run, self._reserved = self._reserved, None
+        if run is None:
+            self.turn.end("the scheduler has sent an entry without reserving it")
+        result = None
+        try:
+            with self._in_charge(self._transaction_of(run)) as writer:
+                with self._sending(), writing.keeping() as kept:
+                    result = send()
+                for row, before in kept:
+                    writer.write_task(row, before)
+                self._record(writer, run)
+        except Exception as error:  # noqa: BLE001 - the application's scheduler can do anything
+            if may_pass(error) or may_pass(self._send_error):
+                self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
+            self._send_error = self._send_error or error
+            # Had the first transaction committed after all, this one would find another number of runs.
+            with self._in_charge(self._transaction_of(run)) as writer:
+                self._record(writer, run)
+        failure, self._send_error = self._send_error, None
+        if failure is not None:
+            reason = f"{class_name(failure)} at {line_of(failure)}"
+            _log.error("scheduled task not sent", entry=entries.shown_name(run.advanced.name), reason=reason)
+        return result
+
+    @contextmanager
+    def _sending(self) -> Iterator[None]:
+        self._is_sending = True
+        try:
+            yield
+        finally:
+            self._is_sending = False
+
+    def _record(self, writer: Writer, run: Run) -> None:
+        error = None if self._send_error is None else class_name(self._send_error)
+        entries.write(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
+
+    @contextmanager
+    def _in_charge(self, transaction: AbstractContextManager[Writer]) -> Iterator[Writer]:
+        """The lease is locked last, so that the application's code never holds up its renewal."""
+        with transaction as writer:
+            yield writer
+            if not lease.is_ours(writer, self.turn.scope, self.turn.token):
+                self.turn.end()
+
+    def _require_runs(self, run: Run, stored: int | None) -> None:
+        """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it."""
+        if stored != run.runs_before:
+            self.turn.end()

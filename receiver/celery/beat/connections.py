@@ -1,0 +1,87 @@
+"""The transactions of the scheduler's child. It blocks, as Celery's scheduler does, so they do not use a lane."""
+
+from __future__ import annotations
+
+import os
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import pymysql
+
+from orbit.mysql.connection.blocking import connect
+from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
+from receiver.inbox.logins import load_dsn
+from receiver.outbox.insert import insert_for
+from receiver.outbox.outages import is_outage
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from receiver.outbox.insert import Write
+
+SILENCE_S: Final = 10
+"""MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
+SET_SILENCE: Final = "SET SESSION wait_timeout = {0}, SESSION net_read_timeout = {0}, SESSION net_write_timeout = {0}"
+
+_LOCK_S: Final = SILENCE_S + 2
+_ANSWER_S: Final = _LOCK_S + 2
+_DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
+"""The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
+
+
+class Writer(Protocol):
+    """An open transaction. Its methods raise the errors of its driver, or of Django."""
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        """Execute a statement with parameters such as `%(name)s`, and return its rows."""
+
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+        """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
+
+
+class _OwnWriter:
+    """Connects at its first statement, so that the application's code before that may take its time."""
+
+    def __init__(self) -> None:
+        self.connection: Any = None
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        if self.connection is None:
+            dsn = load_dsn(os.environ)
+            self.connection = connect(
+                dsn, autocommit=False, row_lock_s=_LOCK_S, metadata_lock_s=_LOCK_S, answer_s=_ANSWER_S
+            )
+            self.connection.query(SET_SILENCE.format(SILENCE_S))
+        with self.connection.cursor() as cursor:
+            cursor.execute(sql, values)
+            return list(cursor.fetchall())
+
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+        for sql, values in before:
+            self.execute(sql, values)
+        if row is not None:
+            self.execute(insert_for(row), row)
+
+
+@contextmanager
+def own_transaction() -> Iterator[Writer]:
+    """Commit a block on a new connection, which finds the primary anew after a failover. Raises the driver's errors."""
+    writer = _OwnWriter()
+    try:
+        yield writer
+        if writer.connection is not None:
+            writer.connection.commit()
+    finally:
+        if writer.connection is not None:
+            with suppress(pymysql.MySQLError):
+                writer.connection.close()
+
+
+def may_pass(error: BaseException | None) -> bool:
+    """Whether an exception comes from an outage or from another transaction, and so says nothing about the run."""
+    while error is not None:
+        is_of_database = any(kind.__name__ in _DATABASE_ERRORS for kind in type(error).__mro__)
+        if is_of_database and (is_outage(error) or error.args[:1] in ((LOCK_WAIT_TIMEOUT,), (DEADLOCK,))):
+            return True
+        error = error.__cause__ or error.__context__
+    return False

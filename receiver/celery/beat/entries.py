@@ -1,0 +1,112 @@
+"""The rows of `receiver_beat`. None has an entry's arguments, which may be secrets."""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import hashlib
+import re
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import pymysql
+
+from orbit.mysql.errors import TABLE_DENIED
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from receiver.celery.beat.connections import Writer
+
+_TEXT_LENGTH: Final = 255
+_ARGUMENTS: Final = re.compile(r"(?<=\w)\(.*", re.DOTALL)
+
+_SCOPE: Final = "consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
+_ENTRY: Final = f"{_SCOPE} AND entry_id = %(entry_id)s"
+_FORGOTTEN: Final = "removed_at <= UTC_TIMESTAMP(6) - INTERVAL %(remember_s)s SECOND"
+_READ: Final = (
+    "SELECT entry_id, name, task, schedule, last_run_at, runs, error, removed_at IS NOT NULL FROM receiver_beat"
+    f" WHERE {_SCOPE} AND ({_FORGOTTEN}) IS NOT TRUE"
+)
+_LOCK_RUNS: Final = f"SELECT runs FROM receiver_beat WHERE {_ENTRY} FOR UPDATE"
+_WRITE: Final = (
+    "INSERT INTO receiver_beat (consumer_name, queue_id, entry_id, name, task, schedule, last_run_at, runs, error)"
+    " VALUES (%(consumer_name)s, %(queue_id)s, %(entry_id)s, %(name)s, %(task)s, %(schedule)s, %(last_run_at)s,"
+    " %(runs)s, %(error)s) AS new ON DUPLICATE KEY UPDATE name = new.name, task = new.task, schedule = new.schedule,"
+    " last_run_at = new.last_run_at, runs = new.runs, error = new.error, removed_at = NULL"
+)
+_MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) WHERE {_ENTRY}"
+_DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_FORGOTTEN} LIMIT 1000"
+
+
+class Row(NamedTuple):
+    """An entry. `last_run_at` is in UTC, without a time zone."""
+
+    entry_id: str
+    name: str
+    task: str
+    schedule: str
+    last_run_at: datetime
+    runs: int
+    error: str | None = None
+    is_removed: bool = False
+
+
+def id_of(name: str) -> str:
+    """Return the key of an entry, whose name can have any length."""
+    return hashlib.sha256(str(name).encode(errors="backslashreplace")).hexdigest()
+
+
+def shown_name(name: str) -> str:
+    """Return a name without arguments. Unless it gets a name, `add_periodic_task` uses the text of the whole call."""
+    return _fitting(_ARGUMENTS.sub("(...)", str(name)))
+
+
+def row_of(name: str, task: str, schedule: object, last_run_at: datetime, runs: int) -> Row:
+    """Return the row for an entry. Like Celery, this takes a time without a zone for UTC."""
+    described = " ".join(repr(schedule).split()).removeprefix("<").removesuffix(">")
+    if last_run_at.tzinfo is not None:
+        last_run_at = last_run_at.astimezone(UTC).replace(tzinfo=None)
+    return Row(id_of(name), shown_name(name), _fitting(str(task)), _fitting(described), last_run_at, runs)
+
+
+def _fitting(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()[:_TEXT_LENGTH]
+
+
+def read(writer: Writer, scope: Mapping[str, str], remember_s: int) -> dict[str, Row]:
+    """Return the rows by their ids, with those that were removed less than `remember_s` ago."""
+    rows = writer.execute(_READ, {**scope, "remember_s": remember_s})
+    return {row[0]: Row(*row) for row in rows}
+
+
+def lock_runs(writer: Writer, scope: Mapping[str, str], entry_id: str) -> int | None:
+    """Lock an entry's row, and return its number of runs."""
+    rows = writer.execute(_LOCK_RUNS, {**scope, "entry_id": entry_id})
+    return int(rows[0][0]) if rows else None
+
+
+def write(writer: Writer, scope: Mapping[str, str], row: Row) -> None:
+    """Create or replace a row."""
+    writer.execute(_WRITE, {**scope, **row._asdict()})
+
+
+def replace_all(writer: Writer, scope: Mapping[str, str], stored: Mapping[str, Row], wanted: Iterable[Row]) -> None:
+    """Make the table have the `wanted` rows, and mark all others as removed. An entry keeps its last error."""
+    left = dict(stored)
+    for row in wanted:
+        before = left.pop(row.entry_id, None)
+        after = row._replace(error=before.error if before else None)
+        if after != before:
+            write(writer, scope, after)
+    for row in left.values():
+        if not row.is_removed:
+            writer.execute(_MARK_REMOVED, {**scope, "entry_id": row.entry_id})
+
+
+def delete_forgotten(writer: Writer, scope: Mapping[str, str], remember_s: int) -> None:
+    """Delete rows that were removed `remember_s` ago, if the account may. Otherwise, they stay unused."""
+    try:
+        writer.execute(_DELETE, {**scope, "remember_s": remember_s})
+    except pymysql.OperationalError as error:
+        if error.args[0] != TABLE_DENIED:
+            raise

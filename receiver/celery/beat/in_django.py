@@ -1,0 +1,136 @@
+"""django-celery-beat's scheduler. Each run commits on Django's connection, with the entry's row in its own table.
+
+`receiver_beat` only has a copy of the entries, for `status` and the dashboard.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from django.db import Error, connections, router, transaction
+from django.db.models.signals import post_save
+
+from receiver.celery.beat import entries
+from receiver.celery.beat.committing import Committing
+from receiver.celery.beat.connections import SET_SILENCE, SILENCE_S
+from receiver.django import outbox
+from receiver.django.installed import alias
+from receiver.inbox.beat import MOST_ENTRIES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from receiver.celery.beat.committing import Run
+    from receiver.celery.beat.connections import Writer
+    from receiver.celery.beat.entries import Row
+    from receiver.outbox.insert import Write
+
+_SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
+
+
+def obstacle(model: Any) -> str | None:
+    """Return why the rows of a scheduler's model cannot commit with the outbox, or None."""
+    using = router.db_for_write(model)
+    theirs, ours = connections.settings[using], connections.settings[alias()]
+    if any(theirs[name] != ours[name] for name in ("ENGINE", "HOST", "PORT", "NAME")):
+        return f"its entries are in DATABASES[{using!r}], but the outbox is in DATABASES[{alias()!r}]"
+    return None if theirs["AUTOCOMMIT"] else f"DATABASES[{using!r}] has no AUTOCOMMIT"
+
+
+class _DjangoWriter:
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        with self._connection.cursor() as cursor:
+            cursor.execute(sql, values)
+            return list(cursor.fetchall())
+
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+        outbox.insert(row, self._connection, before)
+
+
+class InDjango(Committing):
+    """For `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
+
+    remember_s = 0
+
+    def setup_schedule(self) -> None:
+        """Write `beat_schedule` into the table, but let an entry that has never run keep the time from which it counts.
+
+        That time is its `date_changed`. So each turn would put its first run off, or skip one that has just become due.
+        """
+        waiting = self._rows().filter(name__in=list(self.app.conf.beat_schedule), last_run_at=None)
+        keep = partial(self._keep_date_changed, {model.pk: model for model in waiting})
+        post_save.connect(keep, sender=self.Model)
+        try:
+            super().setup_schedule()
+        finally:
+            post_save.disconnect(keep, sender=self.Model)
+
+    def _keep_date_changed(self, waiting: Mapping[object, Any], instance: Any, **_: object) -> None:
+        before = waiting.get(instance.pk)
+        if before and all(getattr(before, key, None) == getattr(instance, key, None) for key in _SCHEDULE_KEYS):
+            instance.date_changed = before.date_changed
+            self._rows().filter(pk=instance.pk).update(date_changed=before.date_changed)
+
+    def reserve(self, entry: Any) -> Any:
+        """Advance an entry, but keep it from `sync`, which would write it later and without a check of the lease."""
+        advanced = super().reserve(entry)
+        self._dirty.discard(advanced.name)
+        return advanced
+
+    def sync(self) -> None:
+        """Do nothing during a run, because this would close the connection with its transaction."""
+        if not self._is_sending:
+            super().sync()
+
+    def schedule_changed(self) -> bool:
+        """Do nothing during a run, for the same reason."""
+        return not self._is_sending and bool(super().schedule_changed())
+
+    @contextmanager
+    def _transaction_of(self, run: Run) -> Iterator[Writer]:
+        """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
+        using = router.db_for_write(self.Model)
+        with _ending_on_silence(connections[using]), transaction.atomic(using, durable=True):
+            locked = self._rows().select_for_update().filter(pk=run.advanced.model.pk)
+            self._require_runs(run, locked.values_list("total_run_count", flat=True).first())
+            yield _DjangoWriter(connections[using])
+
+    def _save_run(self, _writer: Writer, run: Run) -> Row:
+        run.advanced.save()
+        return _row_of(run.advanced.model)
+
+    def _load_rows(self, _stored: Mapping[str, Row]) -> Iterator[Row]:
+        """The scheduler itself only loads the entries that can be due within the next hours."""
+        related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
+        return map(_row_of, self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MOST_ENTRIES])
+
+    def _rows(self) -> Any:
+        """A replica could lack the last run."""
+        return self.Model._default_manager.using(router.db_for_write(self.Model))  # noqa: SLF001 - it is public
+
+
+def _row_of(model: Any) -> Row:
+    try:
+        schedule = model.schedule
+    except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule
+        schedule = None
+    counts_from = model.last_run_at or model.date_changed
+    return entries.row_of(model.name, model.task, schedule, counts_from, model.total_run_count)
+
+
+@contextmanager
+def _ending_on_silence(connection: Any) -> Iterator[None]:
+    """The connection is the application's, and may be idle for long between two runs."""
+    with connection.cursor() as cursor:
+        cursor.execute(SET_SILENCE.format(SILENCE_S))
+    try:
+        yield
+    finally:
+        if connection.connection is not None:
+            with suppress(Error), connection.cursor() as cursor:  # it fails only if the connection is lost
+                cursor.execute(SET_SILENCE.format("DEFAULT"))

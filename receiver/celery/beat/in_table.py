@@ -1,0 +1,82 @@
+"""Celery's default scheduler, with its state in `receiver_beat` instead of a file."""
+
+from __future__ import annotations
+
+import dbm
+import shelve
+from datetime import UTC
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.runtime.exceptions import class_name
+from orbit.runtime.logs import get_logger
+from receiver.celery.beat import entries
+from receiver.celery.beat.committing import Committing
+from receiver.celery.beat.connections import own_transaction
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from contextlib import AbstractContextManager
+
+    from receiver.celery.beat.committing import Run
+    from receiver.celery.beat.connections import Writer
+    from receiver.celery.beat.entries import Row
+
+_log: Final = get_logger(__name__)
+
+
+class _NoFile(dict[str, Any]):
+    """Stands in for the module `shelve`, and for the shelf that it opens."""
+
+    @classmethod
+    def open(cls, *_: object, **__: object) -> _NoFile:
+        return cls()
+
+    def sync(self) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+class InTable(Committing):
+    """For `celery.beat.PersistentScheduler` and its subclasses."""
+
+    persistence = _NoFile
+    # During a rolling deploy or after a rollback, a worker that lacks an entry can have a turn between two that have
+    # it. An entry that comes back later starts anew, as in Celery.
+    remember_s = 24 * 3600
+
+    def _transaction_of(self, _run: Run) -> AbstractContextManager[Writer]:
+        return own_transaction()
+
+    def _save_run(self, writer: Writer, run: Run) -> Row:
+        row = _row_of(run.advanced)
+        self._require_runs(run, entries.lock_runs(writer, self.turn.scope, row.entry_id))
+        return row
+
+    def _load_rows(self, stored: Mapping[str, Row]) -> Iterator[Row]:
+        known = stored or _rows_in_file(getattr(self, "schedule_filename", None))
+        for entry in self.schedule.values():
+            if (row := known.get(entries.id_of(entry.name))) is not None:
+                zone = entry.default_now().tzinfo
+                entry.last_run_at = row.last_run_at.replace(tzinfo=UTC).astimezone(zone) if zone else row.last_run_at
+                entry.total_run_count = row.runs
+            yield _row_of(entry)
+
+
+def _row_of(entry: Any) -> Row:
+    return entries.row_of(entry.name, entry.task, entry.schedule, entry.last_run_at, entry.total_run_count)
+
+
+def _rows_in_file(filename: str | None) -> dict[str, Row]:
+    """Return what `celery beat` has left in its file, so that the very first turn goes on where that has stopped."""
+    if not filename or dbm.whichdb(str(filename)) is None:
+        return {}
+    try:
+        with shelve.open(str(filename), "r") as shelf:  # noqa: S301 - the application's own file, as Celery reads it
+            rows = [_row_of(entry) for entry in shelf["entries"].values()]
+    except Exception as error:  # noqa: BLE001 - unpickling can raise anything
+        _log.warning("file of celery beat not read", file=str(filename), reason=class_name(error))
+        return {}
+    _log.info("file of celery beat read", file=str(filename), entries=len(rows))
+    return {row.entry_id: row for row in rows}

@@ -1,0 +1,82 @@
+"""Take, renew, check and give up the lease. Each of these locks its row, so they happen one after the other."""
+
+from __future__ import annotations
+
+from datetime import UTC
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from receiver.inbox import state
+from receiver.inbox.access import sql
+from receiver.inbox.beat import LEASE_NAME, Holder, lease_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.transaction import Transaction
+    from receiver.celery.beat.connections import Writer
+    from receiver.inbox.beat import Lease
+
+_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
+_LOCK: Final = (
+    "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
+    " AND name = %(name)s FOR UPDATE"
+)
+
+
+class Candidate(NamedTuple):
+    """The names of a worker, and of its scheduler's class."""
+
+    worker: str
+    scheduler: str
+
+
+def is_available(lease: Lease | None, token: str) -> bool:
+    """Whether the turn with this token may begin. It has the lease already if its COMMIT has got no answer."""
+    return lease is None or not lease.is_held or lease.holder.token == token
+
+
+async def take(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
+    """Begin a turn, unless another worker is in charge. Return whether it has begun."""
+    value = await state.setdefault(transaction, scope, LEASE_NAME, "")
+    ((renewed_at, now),) = await transaction.fetch(_TIMES, {**scope, "name": LEASE_NAME})
+    earlier = lease_of(value, renewed_at, now) if value else None
+    if not is_available(earlier, token):
+        return False
+    failure = earlier.holder.failure if earlier else None
+    await _write(transaction, scope, Holder(token, *candidate, now.replace(tzinfo=UTC), failure))
+    return True
+
+
+async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: str, works: bool) -> bool:
+    """Extend a turn, and return whether it still has the lease. If its scheduler `works`, forget an earlier failure."""
+    holder = _if_ours(await state.read(transaction, scope, LEASE_NAME, lock=True), token)
+    if holder is not None:
+        await _write(transaction, scope, replace(holder, failure=None) if works else holder)
+    return holder is not None
+
+
+async def give_up(transaction: Transaction, *, scope: Mapping[str, str], token: str, failure: str | None) -> None:
+    """End a turn, so that another worker need not wait for the end of its lease."""
+    if holder := _if_ours(await state.read(transaction, scope, LEASE_NAME, lock=True), token):
+        await _write(transaction, scope, replace(holder, token="", failure=failure or holder.failure))
+
+
+def is_ours(writer: Writer, scope: Mapping[str, str], token: str) -> bool:
+    """Return whether a turn has the lease. If so, it keeps it until the end of the writer's transaction.
+
+    Time does not matter here: until another worker has replaced the token, none has read the state.
+    """
+    rows = writer.execute(_LOCK, {**scope, "name": LEASE_NAME})
+    return _if_ours(rows[0][0] if rows else None, token) is not None
+
+
+def _if_ours(value: str | None, token: str) -> Holder | None:
+    holder = msgspec.json.decode(value, type=Holder) if value else None
+    return holder if holder is not None and holder.token == token else None
+
+
+async def _write(transaction: Transaction, scope: Mapping[str, str], holder: Holder) -> None:
+    await state.write(transaction, scope, LEASE_NAME, msgspec.json.encode(holder).decode())

@@ -1,0 +1,57 @@
+"""Which of Celery's schedulers can take turns. Its state must be where it can commit with a task."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any, Final
+
+from celery.beat import PersistentScheduler, Scheduler
+from celery.utils.imports import load_extension_class_names, symbol_by_name
+
+from orbit.runtime.exceptions import class_name, line_of
+from orbit.sdk.errors import InvalidConfiguration
+from receiver.celery.beat.committing import Committing
+from receiver.celery.beat.in_table import InTable
+from receiver.django.installed import APP, is_running
+
+_OF_DJANGO: Final = "django_celery_beat.schedulers"
+_INSTEAD: Final = "run `celery beat` as a process of its own"
+
+
+def name_of(scheduler: type) -> str:
+    """Return the name of a class, as `beat_scheduler` has it."""
+    return f"{scheduler.__module__}:{scheduler.__qualname__}"
+
+
+def find(given: object) -> Any:
+    """Return the class that a value of `beat_scheduler` names. Raises InvalidConfiguration."""
+    try:
+        found = symbol_by_name(given, aliases=dict(load_extension_class_names("celery.beat_schedulers")))
+    except Exception as error:  # noqa: BLE001 - the application's modules can do anything
+        problem = f"{class_name(error)} at {line_of(error)}"
+        raise InvalidConfiguration(f"--beat cannot import the scheduler {given}: {problem}") from None
+    if not (isinstance(found, type) and issubclass(found, Scheduler)):
+        raise InvalidConfiguration(f"--beat needs a subclass of celery.beat.Scheduler, but {given} is none")
+    return found
+
+
+def committing(scheduler: Any) -> type[Committing]:
+    """Return a subclass of a scheduler that commits each run. Raises InvalidConfiguration."""
+    return type(scheduler.__name__, (_mixin_for(scheduler), scheduler), {})
+
+
+def _mixin_for(scheduler: Any) -> type[Committing]:
+    if scheduler is Scheduler or issubclass(scheduler, PersistentScheduler):
+        return InTable
+    if _OF_DJANGO not in sys.modules or not issubclass(scheduler, sys.modules[_OF_DJANGO].DatabaseScheduler):
+        raise InvalidConfiguration(
+            f"--beat cannot commit the state of {name_of(scheduler)} with its tasks; use Celery's default scheduler,"
+            f" django-celery-beat or a subclass of one of them, or {_INSTEAD}"
+        )
+    if not is_running():
+        raise InvalidConfiguration(f'--beat with django-celery-beat needs "{APP}" in INSTALLED_APPS')
+    from receiver.celery.beat import in_django
+
+    if reason := in_django.obstacle(scheduler.Model):
+        raise InvalidConfiguration(f"--beat cannot commit the runs of django-celery-beat: {reason}; {_INSTEAD}")
+    return in_django.InDjango

@@ -1,0 +1,157 @@
+"""The worker's side: wait for the lease, keep it while the scheduler's child works, and give it up."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from uuid import uuid4
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.runtime.logs import get_logger, importing_application
+from orbit.sdk.errors import InvalidConfiguration
+from receiver.celery import preflight
+from receiver.celery.beat import lease, schedulers
+from receiver.celery.beat.process import Child, fork_server
+from receiver.inbox.beat import LEASE_S, read_lease
+from receiver.inbox.schema import receiver_beat, receiver_outbox, receiver_state
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from orbit.mysql.pool import LanePool
+    from orbit.runtime.shutdown import Shutdown
+    from orbit.sdk.runner.processes.server import ForkServer
+    from receiver.settings import ConsumeSettings
+
+LOOK_S: Final = 2.0
+"""How often a worker that is not in charge reads the lease."""
+RENEW_S: Final = LEASE_S / 3
+AFTER_FAILURE_S: Final = 2 * LOOK_S
+"""The pause after a failed turn. It is longer than `LOOK_S`, so that another worker has the next one."""
+CALL_S: Final = 4.0
+
+_log: Final = get_logger(__name__)
+
+
+class Beat:
+    """A worker's part in running the scheduler. It forks, so make it before any thread. Raises InvalidConfiguration."""
+
+    def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
+        with importing_application():
+            found = schedulers.find(scheduler)
+        committing = schedulers.committing(found)
+        self._candidate = lease.Candidate(worker, schedulers.name_of(found))
+        try:
+            self._server = fork_server(celery, committing)
+        except InvalidConfiguration:
+            raise InvalidConfiguration("--beat needs fork(), so it works neither on Windows nor with gevent") from None
+
+    async def check_start(self, lanes: LanePool) -> None:
+        """Raise StartRefused or DatabaseError if no run could be committed. Safe to cancel."""
+        await preflight.check_tables(lanes, "--beat", (receiver_beat, receiver_outbox, receiver_state))
+
+    @asynccontextmanager
+    async def taking_turns(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
+        """Take turns until the drain begins, or this context ends. After a cancellation, the lease ends by itself."""
+        # The pool's writers can all be busy with exactly_once bodies.
+        async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
+            turns = _Turns(self._server, settings.scope, self._candidate, lanes, writer)
+            running = asyncio.create_task(turns.run_until_drain(shutdown), name="receiver-beat")
+            try:
+                yield
+            finally:
+                shutdown.drain.set()
+                try:
+                    await running
+                finally:
+                    self._server.close()
+
+
+class _Turns:
+    def __init__(
+        self, server: ForkServer, scope: Mapping[str, str], candidate: lease.Candidate, lanes: LanePool, writer: Lane
+    ) -> None:
+        self._server, self._scope, self._candidate = server, scope, candidate
+        self._lanes, self._writer = lanes, writer
+        self._token = uuid4().hex
+        """Names the present turn, or else the next one."""
+        self._may_have_lease = False
+        self._has_warned = False
+
+    async def run_until_drain(self, shutdown: Shutdown) -> None:
+        failure = None
+        try:
+            await shutdown.unless(self._run())
+        except (EOFError, OSError):
+            failure = "the process that starts the scheduler has died"
+            _log.error("worker cannot run the scheduler any more", reason=failure, todo="restart this worker")
+        await self._give_up(failure)
+
+    async def _run(self) -> None:
+        while True:
+            if not await self._take():
+                await asyncio.sleep(LOOK_S)
+                continue
+            _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
+            failure = await self._have_turn()
+            if failure is None:
+                _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
+            else:
+                _log.error("scheduler gave up its turn", reason=failure)
+            await self._give_up(failure)
+            await asyncio.sleep(AFTER_FAILURE_S if failure else LOOK_S)
+
+    async def _take(self) -> bool:
+        """Return whether a turn has begun. While another worker is in charge, this only reads."""
+        try:
+            found = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=CALL_S)
+            if lease.is_available(found, self._token):
+                self._may_have_lease = True  # also if the COMMIT gets no answer
+                take = partial(lease.take, scope=self._scope, token=self._token, candidate=self._candidate)
+                self._may_have_lease = await self._writer.run(take, budget_s=CALL_S)
+            else:
+                self._may_have_lease = False
+        except DatabaseError as error:
+            self._warn_once(error)
+            return False
+        self._has_warned = False
+        return self._may_have_lease
+
+    async def _have_turn(self) -> str | None:
+        """Run the child until it ends or the lease is lost, and return its failure."""
+        with Child.started(self._server, self._scope, self._token) as child:
+            try:
+                while (ended := await child.ended_within(RENEW_S)) is None:
+                    if not await self._renew(works=child.works):
+                        return None
+                return ended.failure
+            finally:
+                await child.kill()
+
+    async def _renew(self, *, works: bool) -> bool:
+        """Return false if the lease is known to be lost. In doubt the child goes on, since it checks that too."""
+        renew = partial(lease.renew, scope=self._scope, token=self._token, works=works)
+        try:
+            is_ours = await self._writer.run(renew, budget_s=CALL_S)
+        except DatabaseError as error:
+            self._warn_once(error)
+            return True
+        self._has_warned = False
+        return is_ours
+
+    async def _give_up(self, failure: str | None) -> None:
+        """The next turn has another token, so a COMMIT of this one that is still under way cannot pass for its own."""
+        token, self._token = self._token, uuid4().hex
+        may_have_lease, self._may_have_lease = self._may_have_lease, False
+        if may_have_lease:
+            give_up = partial(lease.give_up, scope=self._scope, token=token, failure=failure)
+            with suppress(DatabaseError):  # then the lease ends by itself
+                await self._writer.run(give_up, budget_s=CALL_S)
+
+    def _warn_once(self, error: DatabaseError) -> None:
+        if not self._has_warned:
+            _log.warning("lease of the scheduler not reached", reason=str(error))
+        self._has_warned = True

@@ -1,0 +1,154 @@
+"""`receiver work --beat` with Django, django-celery-beat and an embedded Orbit."""
+
+import json
+import signal
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+
+from tests.support.database.admin import named_rows
+from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.beat_observer import GAVE_UP, IN_CHARGE, Observer, stop
+from tests.support.receiver.process import message
+
+pytestmark = pytest.mark.long
+
+SETTINGS = {
+    "INSTALLED_APPS": [PACKAGE, "django_celery_beat", "receiver.django", "receiver.django.embedded"],
+    "RECEIVER_BEAT": True,
+    "CELERY_RESULT_BACKEND": "receiver.celery:Backend",
+    "CELERY_WORKER_POOL": "threads",
+    "CELERY_TIMEZONE": "Europe/Berlin",
+    "CELERY_BEAT_SCHEDULER": "django",
+    "CELERY_BEAT_MAX_LOOP_INTERVAL": 1,
+    "CELERY_BEAT_SCHEDULE": {
+        "often": {"task": "note", "schedule": 1, "args": ["often"]},
+        "hourly": {"task": "large", "schedule": 3600, "args": [1]},
+    },
+}
+
+
+class Team(Observer):
+    def __init__(self, site, folder):  # noqa: F811
+        super().__init__(partial(named_rows, site.dsn), folder)
+        self.site = site
+
+    @asynccontextmanager
+    async def worker(self, *options):
+        async with self.site.process("receiver", "work", *options) as process:
+            await process.logged(message("working"), within_s=120)
+            yield process
+
+    async def own_row(self, name):
+        (row,) = await self.sql(f"SELECT * FROM django_celery_beat_periodictask WHERE name = '{name}'")
+        return row
+
+    async def runs(self, name):
+        """The scheduler's own table must agree too."""
+        assert not await self.sql(
+            "SELECT 1 FROM django_celery_beat_periodictask AS own JOIN receiver_beat AS copy"
+            f" WHERE own.name = '{name}' AND copy.name = '{name}' AND total_run_count <> runs"
+        )
+        return await super().runs(name)
+
+
+@pytest.fixture
+async def team(site, tmp_path):  # noqa: F811
+    site.settings = dict(SETTINGS)
+    await site.manage("migrate")
+    return Team(site, tmp_path)
+
+
+ADD_ENTRIES = """
+from django.utils import timezone
+from django_celery_beat.models import ClockedSchedule, CrontabSchedule, PeriodicTask
+now = ClockedSchedule.objects.create(clocked_time=timezone.now())
+PeriodicTask.objects.create(name="once", task="slow", args='["once"]', clocked=now, one_off=True)
+far = CrontabSchedule.objects.create(minute=0, hour=(timezone.now().hour + 12) % 24, timezone="UTC")
+PeriodicTask.objects.create(name="daily", task="large", crontab=far)
+"""
+
+
+async def test_changes_are_followed_and_a_new_turn_neither_repeats_nor_puts_off_a_run(team):
+    team.site.let_go()
+    async with team.worker() as first:
+        await team.goes_on()
+        await team.site.run(ADD_ENTRIES)
+        await eventually(lambda: team.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'slow'"))
+        counts_from = (await team.own_row("hourly"))["date_changed"]
+        await stop(first)
+    async with team.worker() as second:
+        await team.goes_on()
+        await eventually(lambda: team.own_row("once"), lambda row: not row["enabled"])
+        await eventually(team.entries, lambda found: "once" not in found)
+    assert len(await team.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'slow'")) == 1
+    assert (await team.own_row("hourly"))["date_changed"] == counts_from
+    assert {"often", "hourly", "daily"} <= (await team.entries()).keys()
+    assert team.site.calls()["often"]
+    assert not any(map(GAVE_UP, first.log + second.log))
+
+
+async def test_a_run_of_a_subclass_commits_once_through_a_kill_a_lost_answer_and_a_freeze(team):
+    scheduler = ("--scheduler", f"{PACKAGE}.schedulers:Eager")
+    async with team.worker(*scheduler) as first:
+        for count, fault in enumerate(("die before commit", "lose the answer"), 1):
+            await team.cause(fault)
+            await first.logged(GAVE_UP, count=count)
+            await team.goes_on()
+        async with team.worker(*scheduler) as second:
+            first.send(signal.SIGSTOP)
+            await team.cause("freeze before commit")
+            await second.logged(IN_CHARGE, within_s=60)
+            first.send(signal.SIGCONT)
+            await first.logged(GAVE_UP, count=3)
+            await team.goes_on()
+    assert not any(map(GAVE_UP, second.log))
+
+
+async def test_an_entry_that_cannot_be_sent_is_loud_and_blocks_no_other(team):
+    broken = {"task": "large", "schedule": 1, "args": ["too", "many"]}
+    team.site.settings["CELERY_BEAT_SCHEDULE"] = SETTINGS["CELERY_BEAT_SCHEDULE"] | {"broken": broken}
+    async with team.worker() as worker:
+        await worker.logged(message("scheduled task not sent"), count=2)
+        await team.goes_on()
+    assert (await team.entries())["broken"]["error"] == "TypeError"
+
+
+async def test_the_default_scheduler_works_with_django_too(team):
+    del team.site.settings["CELERY_BEAT_SCHEDULER"]
+    async with team.worker():
+        await team.goes_on()
+    assert not await team.sql("SELECT 1 FROM django_celery_beat_periodictask")
+
+
+async def test_entries_in_another_database_are_refused(team):
+    dsn = team.site.dsn
+    ((host, port),) = dsn.hosts
+    default = {"ENGINE": "django.db.backends.mysql", "HOST": host, "PORT": port, "NAME": dsn.database}
+    default |= {"USER": dsn.user, "PASSWORD": dsn.password}
+    team.site.settings["DATABASES"] = {"default": default, "other": default | {"NAME": "other"}}
+    team.site.settings["DATABASE_ROUTERS"] = [f"{PACKAGE}.routers.ToOther"]
+    assert "DATABASES['other']" in await team.site.manage("receiver", "work", code=2)
+
+
+COMPARE = f"""
+import json
+from datetime import datetime
+from {PACKAGE}.clock import times_of
+found = [
+    [times_of(scheduler, datetime.fromisoformat(night), in_turns=in_turns) for in_turns in (False, True)]
+    for scheduler in ("celery.beat:PersistentScheduler", "django")
+    for night in ("2027-03-27T22:40Z", "2027-10-30T22:40Z")
+]
+print("found", json.dumps(found))
+"""
+
+
+async def test_turns_send_at_the_times_of_one_celery_beat_when_the_clocks_go_forward_and_back(team):
+    said = await team.site.run(f"exec({COMPARE!r}, {{}})")
+    (line,) = (line for line in said.splitlines() if line.startswith("found "))
+    for of_celery_beat, in_turns in json.loads(line.removeprefix("found ")):
+        assert {"three", "half-hourly", "interval"} <= {name for name, _ in of_celery_beat}
+        assert in_turns == of_celery_beat

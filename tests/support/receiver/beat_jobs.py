@@ -1,0 +1,69 @@
+"""A Celery app without Django, whose schedule is a subset of `ENTRIES`, and schedulers that misbehave.
+
+BEAT_JOBS_ENTRIES names the entries.
+"""
+
+import os
+import time
+from ast import literal_eval
+
+from celery import Celery, beat, signals
+
+from tests.support.receiver.beat_faults import happens
+
+EVERY_S = 0.2
+SECRET = "correct-horse"
+
+app = Celery("beat_jobs", set_as_current=False)
+app.conf.update(broker_transport="receiver.celery:Transport", worker_pool="threads", timezone="Europe/Berlin")
+app.conf.update(literal_eval(os.environ.get("CELERY_JOBS_SETTINGS", "{}")))
+
+
+@app.task(name="jobs.often")
+def often(*_):
+    pass
+
+
+@app.task(name="jobs.apart", transactional=False)
+def apart():
+    pass
+
+
+@app.task(name="jobs.hourly")
+def hourly():
+    pass
+
+
+ENTRIES = {
+    "often": {"task": "jobs.often", "schedule": EVERY_S},
+    "apart": {"task": "jobs.apart", "schedule": EVERY_S},
+    "hourly": {"task": "jobs.hourly", "schedule": 3600},
+    "unsendable": {"task": "jobs.often", "schedule": EVERY_S, "args": [object()]},
+}
+CHOSEN = os.environ.get("BEAT_JOBS_ENTRIES", "").split()
+app.conf.beat_schedule = {name: ENTRIES[name] for name in CHOSEN if name in ENTRIES}
+
+
+@app.on_after_finalize.connect
+def add_unnamed(sender, **_):
+    if "unnamed" in CHOSEN:
+        sender.add_periodic_task(EVERY_S, often.s(SECRET))
+
+
+@signals.beat_init.connect
+def add_late(sender, **_):
+    if "late" in CHOSEN:
+        sender.scheduler.add(name="late", task="jobs.hourly", schedule=3600)
+
+
+class Faulty(beat.PersistentScheduler):
+    def tick(self):
+        if happens("raise"):
+            raise KeyError(SECRET)
+        if happens("hang"):
+            time.sleep(3600)
+        return super().tick()
+
+
+class Elsewhere(beat.Scheduler):
+    """Could keep its state anywhere."""
