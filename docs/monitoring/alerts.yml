@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: "Tasks that wait for others cannot go on without a person: {{ $value }}."
           runbook_url: "docs/operations.md#receiverflowheld"
+      - alert: ReceiverBeatDown
+        expr: min(receiver_beat_in_charge) == 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Celery's scheduler has not worked for 5 minutes, so no periodic task is sent."
+          runbook_url: "docs/operations.md#receiverbeatdown"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
         for: 30m

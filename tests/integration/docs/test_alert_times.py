@@ -39,6 +39,9 @@ HEALTHY: Final[dict[str, str | None]] = {
     "receiver_outbox_oldest_waiting_seconds": "0x20 60 0x99",
     'receiver_outbox_tasks{state="waiting"}': "5x120",
     'receiver_outbox_tasks{state="refused"}': "0x120",
+    # A deploy, after which another worker is in charge.
+    'receiver_beat_in_charge{worker="old"}': "1x20 0 0 stale",
+    'receiver_beat_in_charge{worker="new"}': "_x23 1x97",
     "receiver_handler_mistakes_total": "0x120",
     # A handler fails once, and the next attempt stores the event.
     'receiver_events_total{outcome="handler_failed"}': "0x19 1x100",
@@ -153,6 +156,12 @@ FAILURES: Final = (
         {'receiver_flows{state="held"}': "0x30 2x60"},
         46,
         "Tasks that wait for others cannot go on without a person: 2.",
+    ),
+    Failure(
+        "ReceiverBeatDown",
+        {'receiver_beat_in_charge{worker="new"}': "_x23 1x7 0x60"},
+        36,
+        "Celery's scheduler has not worked for 5 minutes, so no periodic task is sent.",
     ),
     Failure(
         "ReceiverQuarantineOpen",
