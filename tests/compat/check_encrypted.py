@@ -32,10 +32,11 @@ def test_encrypted_tasks_wait_beside_a_worker_of_the_release(release, shop):
 def test_the_release_does_not_take_an_encrypted_message_for_its_body(release, shop):
     """With our result backend, it refuses every result anyway."""
     shop.environ |= ENCRYPTED
-    ((subscription,),) = shop.sql("SELECT subscription_id FROM orbit_subscriptions")
-    shop.run(TODAY, "orbit", "sub", "pause", subscription)
-    do(shop, "credit:credit")
     with shop.working(TODAY, ALL_QUEUES):
+        shop.wait_for("SELECT COUNT(*) FROM orbit_subscriptions", ((1,),))
+        ((subscription,),) = shop.sql("SELECT subscription_id FROM orbit_subscriptions")
+        shop.run(TODAY, "orbit", "sub", "pause", subscription)
+        do(shop, "credit:credit")
         shop.wait_for(UNACKNOWLEDGED, ((1,),))
     shop.run(TODAY, "orbit", "sub", "resume", subscription)
     with shop.working(release, ALL_QUEUES):

@@ -13,6 +13,7 @@ def _encoded(text):
 
 def reveals(data, secret):
     """Whether bytes have a secret: as it is, in hexadecimal digits or base64, or in one of these within another."""
+    assert len(secret) >= 16, "the forms of a shorter text also occur by chance"
     once = _encoded(secret.encode())
     return any(form in data for form in (secret.encode(), *once, *(form for one in once for form in _encoded(one))))
 

@@ -17,7 +17,7 @@ def tell():
         "past": work.echo.using(run_after=datetime(1990, 1, 1, tzinfo=UTC), priority=-100).enqueue(1.0, a="中"),
         "soon": work.echo.using(run_after=soon, priority=100).enqueue(),
         "async": work.note.enqueue("x"),
-        "failed": work.fail.enqueue("private"),
+        "failed": work.fail.enqueue("private argument of a task"),
         "again": work.succeed_at.using(backend="again").enqueue(2),
         "hung": work.hang.using(backend="short").enqueue(),
     }
