@@ -118,6 +118,18 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
             return self.meta_in(content)
         return {"status": states.PENDING, "result": None}
 
+    def wait_for(
+        self, task_id: str, *arguments: Any, on_interval: Callable[[], object] | None = None, **options: Any
+    ) -> Any:
+        """As with Redis, call `on_interval` after the last look too. With it, `get` raises the error of a parent.
+
+        Otherwise, the timing would decide whether a chord raises the exception of its member, or a ChordError.
+        """
+        meta = super().wait_for(task_id, *arguments, on_interval=on_interval, **options)
+        if on_interval is not None and meta["status"] != states.SUCCESS:
+            on_interval()
+        return meta
+
     def get_many(
         self,
         task_ids: Collection[str],

@@ -6,7 +6,7 @@ import pytest
 from celery import chain, chord, group
 from celery.exceptions import ChordError
 
-from receiver.testing import run_tasks
+from receiver.testing import run_tasks, run_tasks_sync
 from tests.support.receiver import celery_flows as flows
 from tests.support.receiver.celery_flows import add, alarm, echo, gather, length_of, once, text
 
@@ -60,6 +60,17 @@ async def test_a_canvas_comes_to_its_value(shop, name):
 async def test_an_end_that_is_larger_than_a_result_travels_in_parts(shop):
     result = await ended(shop, echo.s("x" * 50_000) | group(length_of.s() for _ in range(6)) | gather.s())
     assert await to_thread(result.get, timeout=0) == [50_000] * 6
+
+
+async def test_a_chord_that_fails_between_two_polls_raises_the_exception_of_its_member(shop):
+    flows.broken.add("echo 1")
+    result = await to_thread(chord(members(1), gather.s()).delay)
+
+    def between_polls(*_):
+        run_tasks_sync(flows.app, dsn=shop.dsn, raise_errors=False)
+
+    with pytest.raises(ValueError, match="echo 1"):
+        await to_thread(result.get, timeout=30, interval=0, on_interval=between_polls)
 
 
 async def test_a_chord_waits_for_an_added_member(shop):
