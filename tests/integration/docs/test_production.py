@@ -145,14 +145,14 @@ def test_the_flows_of_their_page_come_to_their_sums(shop):
     wait_until(reported, "the report", deadline_s=START_S)
 
 
-def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
+def test_the_container_sends_the_periodic_tasks_and_its_probes_answer(shop, runs):
+    shop.follow(f"```python\n{Page('celery.md').blocks('Periodic tasks')[0]}```")
     (container,) = yaml.safe_load(*PAGE.blocks("Run it in containers"))["containers"]
     (variable,) = container["env"]
     runs.environ[variable["name"]] = address = f"127.0.0.1:{free_port()}"
     shop.serve(shlex.join(container["command"]), "working")
-    runs.launch("bash", "-c", f"exec {PAGE.blocks('The first deploy')[0]}")
 
-    wait_until(lambda: shop.cents(2), "a task of beat", deadline_s=START_S)
+    wait_until(lambda: shop.cents(1), "a periodic task", deadline_s=START_S)
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert httpx.get(f"http://{address}{container[probe]['httpGet']['path']}", trust_env=False).status_code == 200
 
