@@ -64,6 +64,7 @@ _FEATURES: Final = {
     "receiver_results": "Celery's result backend",
     "receiver_joins": "chords and `after`",
     "receiver_members": "chords and `after`",
+    "receiver_beat": "Celery's scheduler in the workers",
 }
 """The tables that only one feature needs."""
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")

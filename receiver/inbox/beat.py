@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 LEASE_NAME: Final = "beat"
 LEASE_S: Final = 15
-TAKEOVER_S: Final = 30
-"""Within so long after the last renewal, another worker with `--beat` has taken over."""
 MOST_ENTRIES: Final = 1000
 
 _LEASE: Final = sql(
@@ -63,11 +61,6 @@ class Lease(NamedTuple):
     def is_held(self) -> bool:
         """Whether a worker is in charge."""
         return self.now < self.until
-
-    @property
-    def is_abandoned(self) -> bool:
-        """Whether nobody is in charge, although any worker with `--beat` would have taken over by now."""
-        return self.now - self.renewed_at > timedelta(seconds=TAKEOVER_S)
 
 
 class BeatEntry(NamedTuple):

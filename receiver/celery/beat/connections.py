@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 SILENCE_S: Final = 10
 """MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
-SET_SILENCE: Final = "SET SESSION wait_timeout = {0}, SESSION net_read_timeout = {0}, SESSION net_write_timeout = {0}"
+SET_SILENCE: Final = (
+    f"SET SESSION wait_timeout = {SILENCE_S}, SESSION net_read_timeout = {SILENCE_S},"
+    f" SESSION net_write_timeout = {SILENCE_S}"
+)
 
 _LOCK_S: Final = SILENCE_S + 2
 _ANSWER_S: Final = _LOCK_S + 2
@@ -51,7 +54,7 @@ class _OwnWriter:
             self.connection = connect(
                 dsn, autocommit=False, row_lock_s=_LOCK_S, metadata_lock_s=_LOCK_S, answer_s=_ANSWER_S
             )
-            self.connection.query(SET_SILENCE.format(SILENCE_S))
+            self.connection.query(SET_SILENCE)
         with self.connection.cursor() as cursor:
             cursor.execute(sql, values)
             return list(cursor.fetchall())

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from django.db import Error, connections, router, transaction
+from django.db import connections, router, transaction
+from django.db.backends.signals import connection_created
 from django.db.models.signals import post_save
 
 from receiver.celery.beat import entries
@@ -57,6 +58,24 @@ class InDjango(Committing):
 
     remember_s = 0
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self._using = router.db_for_write(self.Model)
+        connection_created.connect(self._limit_silence)
+        super().__init__(*arguments, **options)
+
+    def _limit_silence(self, connection: Any, **_: object) -> None:
+        """The scheduler also locks entries outside of a run, so this holds for all that it does on the connection."""
+        if connection.alias == self._using:
+            with connection.cursor() as cursor:
+                cursor.execute(SET_SILENCE)
+
+    def tick(self, *arguments: Any, **options: Any) -> Any:
+        """Close the connection before a long pause, in which MySQL would end it."""
+        pause_s = super().tick(*arguments, **options)
+        if (pause_s or 0) > SILENCE_S / 2:
+            connections[self._using].close()
+        return pause_s
+
     def setup_schedule(self) -> None:
         """Write `beat_schedule` into the table, but let an entry that has never run keep the time from which it counts.
 
@@ -76,6 +95,16 @@ class InDjango(Committing):
             instance.date_changed = before.date_changed
             self._rows().filter(pk=instance.pk).update(date_changed=before.date_changed)
 
+    def populate_heap(self, *arguments: Any, **options: Any) -> None:
+        """Bring the loaded entries up to date with their models. A run only advances the model and the heap.
+
+        If the table changes in the step that sends a run, the scheduler makes its heap again without loading them anew.
+        """
+        for entry in (self._schedule or {}).values():
+            entry.last_run_at = entry.model.last_run_at or entry.last_run_at
+            entry.total_run_count = entry.model.total_run_count
+        super().populate_heap(*arguments, **options)
+
     def reserve(self, entry: Any) -> Any:
         """Advance an entry, but keep it from `sync`, which would write it later and without a check of the lease."""
         advanced = super().reserve(entry)
@@ -94,11 +123,10 @@ class InDjango(Committing):
     @contextmanager
     def _transaction_of(self, run: Run) -> Iterator[Writer]:
         """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
-        using = router.db_for_write(self.Model)
-        with _ending_on_silence(connections[using]), transaction.atomic(using, durable=True):
+        with transaction.atomic(self._using, durable=True):
             locked = self._rows().select_for_update().filter(pk=run.advanced.model.pk)
             self._require_runs(run, locked.values_list("total_run_count", flat=True).first())
-            yield _DjangoWriter(connections[using])
+            yield _DjangoWriter(connections[self._using])
 
     def _save_run(self, _writer: Writer, run: Run) -> Row:
         run.advanced.save()
@@ -111,7 +139,7 @@ class InDjango(Committing):
 
     def _rows(self) -> Any:
         """A replica could lack the last run."""
-        return self.Model._default_manager.using(router.db_for_write(self.Model))  # noqa: SLF001 - it is public
+        return self.Model._default_manager.using(self._using)  # noqa: SLF001 - it is public
 
 
 def _row_of(model: Any) -> Row:
@@ -121,16 +149,3 @@ def _row_of(model: Any) -> Row:
         schedule = None
     counts_from = model.last_run_at or model.date_changed
     return entries.row_of(model.name, model.task, schedule, counts_from, model.total_run_count)
-
-
-@contextmanager
-def _ending_on_silence(connection: Any) -> Iterator[None]:
-    """The connection is the application's, and may be idle for long between two runs."""
-    with connection.cursor() as cursor:
-        cursor.execute(SET_SILENCE.format(SILENCE_S))
-    try:
-        yield
-    finally:
-        if connection.connection is not None:
-            with suppress(Error), connection.cursor() as cursor:  # it fails only if the connection is lost
-                cursor.execute(SET_SILENCE.format("DEFAULT"))

@@ -8,9 +8,12 @@ from typing import Any, Final
 from celery.beat import PersistentScheduler, Scheduler
 from celery.utils.imports import load_extension_class_names, symbol_by_name
 
+from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.sdk.errors import InvalidConfiguration
+from receiver.celery import encrypted
 from receiver.celery.beat.committing import Committing
+from receiver.celery.beat.entries import shown_name
 from receiver.celery.beat.in_table import InTable
 from receiver.django.installed import APP, is_running
 
@@ -38,6 +41,24 @@ def find(given: object) -> Any:
 def committing(scheduler: Any) -> type[Committing]:
     """Return a subclass of a scheduler that commits each run. Raises InvalidConfiguration."""
     return type(scheduler.__name__, (_mixin_for(scheduler), scheduler), {})
+
+
+def refuse_revealing_names(celery: Any) -> None:
+    """Raise InvalidConfiguration if an entry's name has arguments that are meant to be encrypted.
+
+    Celery logs the name, and its digest in `receiver_beat` would let somebody test a guess.
+    """
+    for name, entry in celery.conf.beat_schedule.items():
+        task, arguments = entry.get("task"), [entry.get("args"), entry.get("kwargs")]
+        # The text of a chain or a group begins with other tasks.
+        is_text_of_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
+        if is_text_of_call and any(arguments):
+            option = (entry.get("options") or {}).get(ENCRYPTED)
+            if encrypted.is_needed(celery, task, option, arguments.copy):
+                raise InvalidConfiguration(
+                    f"the name of the periodic task {shown_name(name)} has its arguments, which are to be encrypted;"
+                    " call add_periodic_task with name="
+                )
 
 
 def _mixin_for(scheduler: Any) -> type[Committing]:

@@ -19,7 +19,7 @@ from receiver.inbox.beat import LEASE_S, read_lease
 from receiver.inbox.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator
 
     from orbit.mysql.pool import LanePool
     from orbit.runtime.shutdown import Shutdown
@@ -42,6 +42,7 @@ class Beat:
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
             found = schedulers.find(scheduler)
+        schedulers.refuse_revealing_names(celery)
         committing = schedulers.committing(found)
         self._candidate = lease.Candidate(worker, schedulers.name_of(found))
         try:
@@ -58,7 +59,7 @@ class Beat:
         """Take turns until the drain begins, or this context ends. After a cancellation, the lease ends by itself."""
         # The pool's writers can all be busy with exactly_once bodies.
         async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
-            turns = _Turns(self._server, settings.scope, self._candidate, lanes, writer)
+            turns = _Turns(self._server, settings, self._candidate, lanes, writer)
             running = asyncio.create_task(turns.run_until_drain(shutdown), name="receiver-beat")
             try:
                 yield
@@ -72,10 +73,11 @@ class Beat:
 
 class _Turns:
     def __init__(
-        self, server: ForkServer, scope: Mapping[str, str], candidate: lease.Candidate, lanes: LanePool, writer: Lane
+        self, server: ForkServer, settings: ConsumeSettings, candidate: lease.Candidate, lanes: LanePool, writer: Lane
     ) -> None:
-        self._server, self._scope, self._candidate = server, scope, candidate
+        self._server, self._scope, self._candidate = server, settings.scope, candidate
         self._lanes, self._writer = lanes, writer
+        self._allowance = settings.allowance
         self._token = uuid4().hex
         """Names the present turn, or else the next one."""
         self._may_have_lease = False
@@ -96,7 +98,8 @@ class _Turns:
                 await asyncio.sleep(LOOK_S)
                 continue
             _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
-            failure = await self._have_turn()
+            with self._allowance.keeping_one_more():  # or each renewal would cause a login
+                failure = await self._have_turn()
             if failure is None:
                 _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
             else:

@@ -17,6 +17,12 @@ def happens(fault):
     return True
 
 
+def freeze():
+    """Stop this process. The file `frozen` gets its id, and that of its fork server."""
+    Path(os.environ["BEAT_FAULTS"], "frozen").write_text(f"{os.getpid()} {os.getppid()}")
+    os.kill(os.getpid(), signal.SIGSTOP)
+
+
 def query(connection, sql, *arguments, original=pymysql.Connection.query):
     connection.has_task = getattr(connection, "has_task", False) or "INSERT INTO receiver_outbox" in str(sql)
     return original(connection, sql, *arguments)
@@ -27,8 +33,7 @@ def commit(connection, original=pymysql.Connection.commit):
     if has_task and happens("die before commit"):
         os.kill(os.getpid(), signal.SIGKILL)
     if has_task and happens("freeze before commit"):
-        Path(os.environ["BEAT_FAULTS"], "frozen").write_text(str(os.getpid()))
-        os.kill(os.getpid(), signal.SIGSTOP)
+        freeze()
     original(connection)
     if has_task and happens("lose the answer"):
         raise pymysql.OperationalError(2013, "Lost connection to MySQL server during query")

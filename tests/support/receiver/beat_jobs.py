@@ -7,7 +7,7 @@ import os
 import time
 from ast import literal_eval
 
-from celery import Celery, beat, signals
+from celery import Celery, beat, chord, signals
 
 from tests.support.receiver.beat_faults import happens
 
@@ -38,6 +38,7 @@ ENTRIES = {
     "often": {"task": "jobs.often", "schedule": EVERY_S},
     "apart": {"task": "jobs.apart", "schedule": EVERY_S},
     "hourly": {"task": "jobs.hourly", "schedule": 3600},
+    "secret": {"task": "jobs.often", "schedule": EVERY_S, "args": [SECRET]},
     "unsendable": {"task": "jobs.often", "schedule": EVERY_S, "args": [object()]},
 }
 CHOSEN = os.environ.get("BEAT_JOBS_ENTRIES", "").split()
@@ -48,6 +49,8 @@ app.conf.beat_schedule = {name: ENTRIES[name] for name in CHOSEN if name in ENTR
 def add_unnamed(sender, **_):
     if "unnamed" in CHOSEN:
         sender.add_periodic_task(EVERY_S, often.s(SECRET))
+    if "chord" in CHOSEN:
+        sender.add_periodic_task(1, chord([often.s(), apart.s()], hourly.si()), name="chord")
 
 
 @signals.beat_init.connect

@@ -1,8 +1,10 @@
 """What the tests of `receiver work --beat` look at."""
 
 import json
+import os
 import signal
 from asyncio import to_thread
+from contextlib import asynccontextmanager, suppress
 
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import message
@@ -39,6 +41,25 @@ class Observer:
     async def cause(self, fault):
         (self.faults / fault).touch()
         await eventually(lambda: to_thread((self.faults / fault).exists), lambda exists: not exists)
+
+    async def frozen_by(self, fault):
+        """Return the ids of the scheduler's process, which the fault has stopped, and of its fork server."""
+        (self.faults / "frozen").write_text("")
+        await self.cause(fault)
+        return [int(pid) for pid in (await eventually(lambda: to_thread((self.faults / "frozen").read_text))).split()]
+
+    @asynccontextmanager
+    async def all_frozen(self, worker, fault):
+        """Also stop the worker and the fork server, which would otherwise kill the scheduler, and so free its locks."""
+        pids = [worker.pid, *await self.frozen_by(fault)]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in reversed(pids):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGCONT)
 
 
 async def stop(worker):

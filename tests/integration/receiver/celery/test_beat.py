@@ -86,10 +86,8 @@ async def test_a_worker_that_freezes_with_the_lock_of_the_lease_is_replaced_and_
     async with team.worker("often") as first:
         await team.goes_on()
         async with team.worker("often") as second:
-            first.send(signal.SIGSTOP)
-            await team.cause("freeze before commit")
-            await team.goes_on(within_s=60)
-            first.send(signal.SIGCONT)
+            async with team.all_frozen(first, "freeze before commit"):
+                await team.goes_on(within_s=45)
             await first.logged(GAVE_UP)
             await team.goes_on()
     assert not any(map(GAVE_UP, second.log))
@@ -132,8 +130,7 @@ async def test_a_scheduler_that_fails_or_hangs_stops_no_task_and_gives_up_its_tu
 async def test_the_child_ends_with_a_worker_that_is_killed(team):
     async with team.worker("often") as worker:
         await team.goes_on()
-        await team.cause("freeze before commit")
-        child = int(await eventually(lambda: to_thread((team.faults / "frozen").read_text)))
+        child, _ = await team.frozen_by("freeze before commit")
         worker.send(signal.SIGKILL)
         await eventually(lambda: to_thread(os.path.exists, f"/proc/{child}/fd/0"), lambda exists: not exists)
 
@@ -201,14 +198,32 @@ async def test_a_separate_beat_says_that_a_worker_is_in_charge_too(team, tmp_pat
         (("-B", "--scheduler", f"{MODULE}:Elsewhere"), {}, "celery beat"),
         (("-B", "--scheduler", "nowhere:Scheduler"), {}, "cannot import"),
         (("--scheduler", f"{MODULE}:Faulty"), {}, "needs --beat"),
+        (("-B",), {"RECEIVER_ENCRYPT_ALL": "1", "RECEIVER_ENCRYPTION_KEYS": "A" * 43}, "name="),
         ((), {"RECEIVER_BEAT": "1", "RECEIVER_HANDLER": "tests.support.receiver.jobs:app"}, "no Celery app"),
     ],
 )
 async def test_what_cannot_work_is_refused_at_the_start(team, options, variables, said):
     team.variables |= variables
-    async with team.process("often", *options) as worker:
+    async with team.process("often unnamed", *options) as worker:
         assert (await worker.ended())[0] == 2
     assert said in " ".join(worker.noise)
+    assert jobs.SECRET not in " ".join(worker.noise)
+
+
+@pytest.mark.long
+async def test_the_runs_of_an_encrypted_task_are_encrypted(team):
+    team.variables |= {"RECEIVER_ENCRYPT_ALL": "1", "RECEIVER_ENCRYPTION_KEYS": "A" * 43}
+    async with team.worker("secret"):
+        await team.goes_on("secret")
+        await eventually(lambda: team.sql("SELECT 1 FROM receiver_task_views WHERE state = 'SUCCEEDED'"))
+    assert jobs.SECRET not in str(await team.sql("SELECT * FROM receiver_outbox, receiver_beat"))
+
+
+@pytest.mark.long
+async def test_an_entry_can_be_a_chord(team):
+    callbacks = "SELECT 1 FROM receiver_outbox WHERE handler = 'jobs.hourly'"
+    async with team.worker("chord", result_backend="receiver.celery:Backend"):
+        await eventually(lambda: team.sql(callbacks), lambda rows: len(rows) > 1)
 
 
 @pytest.mark.long

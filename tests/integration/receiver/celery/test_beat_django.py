@@ -1,7 +1,6 @@
 """`receiver work --beat` with Django, django-celery-beat and an embedded Orbit."""
 
 import json
-import signal
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -10,7 +9,7 @@ import pytest
 from tests.support.database.admin import named_rows
 from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.beat_observer import GAVE_UP, IN_CHARGE, Observer, stop
+from tests.support.receiver.beat_observer import GAVE_UP, Observer, stop
 from tests.support.receiver.process import message
 
 pytestmark = pytest.mark.long
@@ -98,13 +97,26 @@ async def test_a_run_of_a_subclass_commits_once_through_a_kill_a_lost_answer_and
             await first.logged(GAVE_UP, count=count)
             await team.goes_on()
         async with team.worker(*scheduler) as second:
-            first.send(signal.SIGSTOP)
-            await team.cause("freeze before commit")
-            await second.logged(IN_CHARGE, within_s=60)
-            first.send(signal.SIGCONT)
+            async with team.all_frozen(first, "freeze before commit"):
+                await team.goes_on(within_s=60)
             await first.logged(GAVE_UP, count=3)
             await team.goes_on()
     assert not any(map(GAVE_UP, second.log))
+
+
+async def test_a_worker_that_freezes_while_it_loads_its_entries_does_not_keep_them_locked(team):
+    scheduler = ("--scheduler", f"{PACKAGE}.schedulers:Eager")
+    async with team.worker(*scheduler) as first:
+        await team.goes_on()
+        await team.cause("die before commit")  # so that it loads them again
+        async with team.all_frozen(first, "freeze while loading"), team.worker(*scheduler):
+            await team.goes_on(within_s=60)
+
+
+async def test_a_change_of_the_table_in_the_step_that_sends_a_run_neither_doubles_it_nor_ends_the_turn(team):
+    async with team.worker("--scheduler", f"{PACKAGE}.schedulers:Edited") as worker:
+        await team.goes_on()
+    assert not any(map(GAVE_UP, worker.log))
 
 
 async def test_an_entry_that_cannot_be_sent_is_loud_and_blocks_no_other(team):
