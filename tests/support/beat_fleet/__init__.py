@@ -1,0 +1,1 @@
+"""Three workers with `--beat` on one database, to which faults can be done."""
