@@ -64,8 +64,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
         found.pop("flows", None)
         repeat = found.pop("tasks_not_started_command", None)
         found.pop("outbox_changed_keys", None)
-        if names := found.get("paused_queues"):
-            found["paused_queues"] = ", ".join(names)
+        for name in found.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
+            found[name] = ", ".join(found[name])
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
             if events := found.get(name):
                 found[name] = ", ".join(f"{number} {what}" for what, number in events.items())
@@ -136,6 +136,9 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
             found["tasks_failed_capped"] = True
         found["verdict"] = verdict_on(surveyed.all_problems, summary).sentence
     found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
+    if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
+        lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].lacking_keys}
+        found |= {name: list(values) for name, values in lacking.items() if values}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]

@@ -119,7 +119,7 @@ class VersionConflict(EventRefused):
         return f"version {self.task_version} of task {self.task_id} came from an event other than {self.event_id}"
 
 
-REPAIR_HANDLER: Final = "repair your handler; if you change its code, restart the receiver"
+REPAIR_HANDLER: Final = "repair your task or handler; if you change its code, restart this process"
 """The advice after HandlerFailed. Changed code needs a restart, because a running receiver has imported the old code.
 """
 
