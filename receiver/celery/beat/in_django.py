@@ -105,16 +105,23 @@ class InDjango(Committing):
             entry.total_run_count = entry.model.total_run_count
         super().populate_heap(*arguments, **options)
 
-    def reserve(self, entry: Any) -> Any:
-        """Advance an entry, but keep it from `sync`, which would write it later and without a check of the lease."""
-        advanced = super().reserve(entry)
-        self._dirty.discard(advanced.name)
-        return advanced
-
     def sync(self) -> None:
-        """Do nothing during a run, because this would close the connection with its transaction."""
-        if not self._is_sending:
-            super().sync()
+        """Write the latest runs again, as the scheduler does, but with a check of the lease.
+
+        They are committed already. But `save()` of an object from before a run takes that run back, and this repairs it
+        before the entries are loaded anew. During a run, this would close the connection with its transaction.
+        """
+        if self._is_sending:
+            return
+        loaded = self._schedule or {}
+        models = [loaded[name].model for name in sorted(self._dirty) if name in loaded]
+        self._dirty.clear()
+        super().sync()
+        if models:
+            with self._in_charge(self._atomic()):
+                for model in models:
+                    taken_back = self._rows().filter(pk=model.pk, total_run_count__lt=model.total_run_count)
+                    taken_back.update(last_run_at=model.last_run_at, total_run_count=model.total_run_count)
 
     def schedule_changed(self) -> bool:
         """Do nothing during a run, for the same reason."""
@@ -123,9 +130,14 @@ class InDjango(Committing):
     @contextmanager
     def _transaction_of(self, run: Run) -> Iterator[Writer]:
         """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
-        with transaction.atomic(self._using, durable=True):
+        with self._atomic() as writer:
             locked = self._rows().select_for_update().filter(pk=run.advanced.model.pk)
             self._require_runs(run, locked.values_list("total_run_count", flat=True).first())
+            yield writer
+
+    @contextmanager
+    def _atomic(self) -> Iterator[Writer]:
+        with transaction.atomic(self._using, durable=True):
             yield _DjangoWriter(connections[self._using])
 
     def _save_run(self, _writer: Writer, run: Run) -> Row:

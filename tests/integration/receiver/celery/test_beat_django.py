@@ -119,6 +119,30 @@ async def test_a_change_of_the_table_in_the_step_that_sends_a_run_neither_double
     assert not any(map(GAVE_UP, worker.log))
 
 
+SAVE_AN_OLD_OBJECT = """
+from datetime import timedelta
+from django.utils import timezone
+from django_celery_beat.models import IntervalSchedule, PeriodicTask
+from tests.support.processes.waiting import wait_until
+hourly = IntervalSchedule.objects.create(every=1, period="hours")
+due = timezone.now() - timedelta(hours=2)
+entry = PeriodicTask.objects.create(name="old", task="slow", args='["old"]', interval=hourly, last_run_at=due)
+wait_until(PeriodicTask.objects.filter(name="old", total_run_count=1).exists, "the run", deadline_s=60)
+entry.description = "edited"
+entry.save()
+"""
+
+
+async def test_saving_an_object_from_just_before_a_run_does_not_repeat_it(team):
+    team.site.let_go()
+    async with team.worker():
+        await team.goes_on()
+        await team.site.run(SAVE_AN_OLD_OBJECT)
+        await eventually(lambda: team.own_row("old"), lambda row: row["total_run_count"])
+        await team.goes_on()
+    assert len(await team.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'slow'")) == 1
+
+
 async def test_an_entry_that_cannot_be_sent_is_loud_and_blocks_no_other(team):
     broken = {"task": "large", "schedule": 1, "args": ["too", "many"]}
     team.site.settings["CELERY_BEAT_SCHEDULE"] = SETTINGS["CELERY_BEAT_SCHEDULE"] | {"broken": broken}
