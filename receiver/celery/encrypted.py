@@ -21,6 +21,7 @@ from receiver.celery import envelope, first_sent
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
 from receiver.encryption.messages import ciphertext_in
+from receiver.handler.current import CURRENT
 
 if TYPE_CHECKING:
     from receiver.celery.messages import Message
@@ -34,28 +35,36 @@ _READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if
 """An application can build the name in `shadow` from the arguments."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Run:
     is_encrypted: bool
 
 
 _RUN: Final[ContextVar[_Run | None]] = ContextVar("receiver_celery_encrypted", default=None)
+_RUNS_OF_PROCESS: Final[set[_Run]] = set()
 
 
 @contextmanager
 def running(message: Message) -> Iterator[None]:
     """While an encrypted message runs, encrypt all that it stores and sends."""
-    token = _RUN.set(_Run(ENCRYPTED in message))
+    run = _Run(ENCRYPTED in message)
+    token = _RUN.set(run)
+    _RUNS_OF_PROCESS.add(run)
     try:
         yield
     finally:
+        _RUNS_OF_PROCESS.discard(run)
         _RUN.reset(token)
 
 
 def is_running() -> bool:
-    """Whether an encrypted task runs here."""
-    run = _RUN.get()
-    return run is not None and run.is_encrypted
+    """Whether an encrypted task runs here.
+
+    A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
+    """
+    if (run := _RUN.get()) is not None:
+        return run.is_encrypted
+    return CURRENT.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
 
 
 def note_decrypted() -> None:
@@ -66,7 +75,7 @@ def note_decrypted() -> None:
 
 def is_state_encrypted() -> bool:
     """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
-    return encrypts_all() if _RUN.get() is None else is_running()
+    return is_running() or (_RUN.get() is None and encrypts_all())
 
 
 def as_defined(celery: Any, message: Message) -> Message:
@@ -86,10 +95,14 @@ def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], obj
     return any(_has_option(celery, *call) for call in _calls_in(carried()))
 
 
+def has_tasks(celery: Any) -> bool:
+    """Whether an application defines an encrypted task. Raises InvalidConfiguration."""
+    return encrypts_all() or any(getattr(one, ENCRYPTED, None) is True for one in celery.tasks.values())
+
+
 def is_in_use(celery: Any) -> bool:
     """Whether an application has anything to do with encryption. Raises InvalidConfiguration."""
-    has_task = any(getattr(one, ENCRYPTED, None) for one in celery.tasks.values())
-    return has_task or encrypts_all() or bool(configured_keys())
+    return has_tasks(celery) or bool(configured_keys())
 
 
 def _has_option(celery: Any, name: str, of_call: object) -> bool:

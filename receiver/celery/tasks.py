@@ -14,6 +14,7 @@ from msgspec import Raw
 from orbit.protocol.celery_names import name_of
 from orbit.protocol.limits import Limits
 from orbit.runtime.exceptions import class_name, line_of
+from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
@@ -60,7 +61,7 @@ from receiver.celery.messages import (
 from receiver.celery.reporting import with_end
 from receiver.celery.running import CODES_KNOWN_TO_CELERY, COMMITTED, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
-from receiver.encryption.cipher import Damaged, KeyMissing, length_for
+from receiver.encryption.cipher import RESTORE_KEY, Damaged, KeyMissing, length_for
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.handler.router import STATES, NoRoute, Router
@@ -78,6 +79,8 @@ KEY_MISSING: Final = "KEY_MISSING"
 
 _LIMITS: Final = Limits()
 _FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
+
+_log: Final = get_logger(__name__)
 
 
 class Tasks:
@@ -289,6 +292,7 @@ def _needing_keys() -> Iterator[None]:
     try:
         yield
     except KeyMissing as error:
+        _log.error("encryption key missing", reason=str(error), todo=RESTORE_KEY)
         raise WorkerFailure(KEY_MISSING, retryable=True, details={"reason": str(error)}) from None
     except Damaged as error:
         raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None

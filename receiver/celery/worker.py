@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signals
+from celery.backends.base import DisabledBackend
 from celery.backends.rpc import RPCBackend
 from celery.concurrency import ALIASES
 from celery.result import denied_join_result
@@ -28,7 +29,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import backend, bootsteps, children, counting, preflight, printing, transactional
+from receiver.celery import backend, bootsteps, children, counting, encrypted, preflight, printing, transactional
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control.listener import Listener
 from receiver.celery.control.node import Node
@@ -255,4 +256,7 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
         yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
+    if encrypted.has_tasks(celery) and not (backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend)):
+        yield "encryption of results", "use receiver.celery:Backend, because yours stores them as they are"
+
     yield from transactional.advice(celery)

@@ -16,6 +16,7 @@ from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.app.exactly_once import CELERY_BODIES, versions_in
+from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
@@ -237,7 +238,8 @@ def _facts(error: Exception) -> dict[str, Any]:
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
-        return {"reason": str(error), "todo": REPAIR_HANDLER, **({} if error.error is None else details(error.error))}
+        todo = RESTORE_KEY if isinstance(error.error, KeyMissing) else REPAIR_HANDLER
+        return {"reason": str(error), "todo": todo, **({} if error.error is None else details(error.error))}
     if isinstance(error, EventRefused):
         return {"reason": str(error)}
     return {"reason": f"unexpected {class_name(error)} at {line_of(error)}"}  # its text can contain secrets

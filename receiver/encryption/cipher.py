@@ -14,8 +14,10 @@ from typing import Final
 from orbit.runtime.advice import as_typed
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
+from receiver.handler.guard import Advice
 
 DIGEST_LENGTH: Final = 16
+RESTORE_KEY: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _DIGESTS_MOST: Final = 7
 """So many fit into a label."""
 _NONCE_BYTES: Final = 16
@@ -51,7 +53,9 @@ def decrypt(ciphertext: str) -> bytes:
     key_id = key_id_of(ciphertext)
     key = next((one for one in configured_keys() if one.id == key_id), None)
     if key is None:
-        raise KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
+        missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
+        missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))  # only this is logged for a result
+        raise missing
     try:
         data = b64decode(ciphertext.partition(":")[2])
         return key.cipher.decrypt(data[_NONCE_BYTES:], [data[:_NONCE_BYTES]])

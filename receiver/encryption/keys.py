@@ -13,6 +13,7 @@ from base64 import urlsafe_b64decode
 from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Final
 
+from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 KEYS_SETTING: Final = "RECEIVER_ENCRYPTION_KEYS"
 ALL_SETTING: Final = "RECEIVER_ENCRYPT_ALL"
 KEYS_VARIABLES: Final = (KEYS_SETTING, f"{KEYS_SETTING}_FILE")
-HOW_TO_MAKE: Final = "`receiver make-key` prints a new one"
+HOW_TO_MAKE: Final = "use the keys of your other processes, or make the first one with `receiver make-key`"
 
 _KEY_BYTES: Final = 32
 _KEY: Final = re.compile(r"[\w+/-]{43}=?", re.ASCII)
@@ -60,6 +61,8 @@ def configured_keys() -> tuple[Key, ...]:
     in_environment = tuple(os.environ.get(name, "") for name in KEYS_VARIABLES)
     if any(in_environment):
         return _from_environment(in_environment)
+    if path := _from_django(KEYS_VARIABLES[1]):
+        return _from_environment(("", str(path)))
     given = _from_django(KEYS_SETTING) or ()
     if isinstance(given, str | bytes):
         return _parse(tuple(_as_text(given).split(",")))
@@ -110,9 +113,8 @@ def _parse(texts: tuple[str, ...]) -> tuple[Key, ...]:
     keys: dict[str, Key] = {}
     for number, text in enumerate(map(str.strip, texts), start=1):
         if not _KEY.fullmatch(text):
-            raise InvalidConfiguration(
-                f"{KEYS_SETTING}: key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
-            )
+            problem = f"key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
+            raise InvalidConfiguration(as_typed(f"{KEYS_SETTING}: {problem}"))
         key = Key(urlsafe_b64decode(text.rstrip("=") + "="))
         keys.setdefault(key.id, key)
     return tuple(keys.values())

@@ -9,6 +9,7 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as reader
 from orbit.terminal.shell import option
+from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
@@ -36,8 +37,8 @@ BEHIND_S: Final = 300.0
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
 _REPAIR: Final = (
-    "Repair the function that handles these results; with exactly_once, that is the task itself. If you change its"
-    " code, restart the receiver."
+    "Repair the task if it has exactly_once, and otherwise the function that handles its results. If you change code,"
+    " restart the workers or receivers."
 )
 _TOO_SLOW: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How the causes begin that a slow body has, before and after it has lost its option."""
@@ -365,6 +366,8 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
         if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
+        if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__} "):
+            repair = f"`receiver quarantine list` names the key. {RESTORE_KEY}"
         if cause.startswith(_TOO_SLOW):
             repair += _RESUBMIT
         advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"

@@ -16,6 +16,7 @@ from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.entries import shown_name
 from receiver.celery.beat.in_table import InTable
 from receiver.django.installed import APP, is_running
+from receiver.encryption.keys import KEYS_SETTING, configured_keys
 
 _OF_DJANGO: Final = "django_celery_beat.schedulers"
 _INSTEAD: Final = "run `celery beat` as a process of its own"
@@ -41,6 +42,12 @@ def find(given: object) -> Any:
 def committing(scheduler: Any) -> type[Committing]:
     """Return a subclass of a scheduler that commits each run. Raises InvalidConfiguration."""
     return type(scheduler.__name__, (_mixin_for(scheduler), scheduler), {})
+
+
+def require_key(celery: Any) -> None:
+    """Raise InvalidConfiguration if this worker would leave out the runs of encrypted tasks while it is in charge."""
+    if encrypted.has_tasks(celery) and not configured_keys():
+        raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
 
 
 def refuse_revealing_names(celery: Any) -> None:

@@ -42,6 +42,7 @@ class Beat:
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
             found = schedulers.find(scheduler)
+        schedulers.require_key(celery)
         schedulers.refuse_revealing_names(celery)
         committing = schedulers.committing(found)
         self._candidate = lease.Candidate(worker, schedulers.name_of(found))

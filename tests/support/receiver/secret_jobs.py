@@ -6,6 +6,7 @@ program, this sends them all with the secret that it is given, and checks what t
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 from celery import Celery, chord
 from sqlalchemy import create_engine
@@ -69,6 +70,13 @@ def spread(self, password):
     return self.replace(chord([echo.s(password)], echo.s()))
 
 
+@task(bind=True, encrypted=ENCRYPTED)
+def in_threads(self, password):
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(self.update_state, self.request.id, "PROGRESS", password).result()
+        threads.submit(echo.delay, password).result()
+
+
 @task(exactly_once=True, throws=(PermissionError,), encrypted=ENCRYPTED)
 def once(password, *, fails=False, tx=None):
     if fails:
@@ -87,6 +95,7 @@ CANVASES = {
     "function for the value": lambda secret: (heard.s(secret), [secret]),
     "exception": lambda secret: (refuse.s(secret), PermissionError(secret)),
     "retry and progress": lambda secret: (stubborn.s(secret), secret),
+    "threads": lambda secret: (in_threads.s(secret), None),
     "plain step after it": lambda secret: (log_in.s(secret) | echo.s(), secret),
     "plain step before it": lambda secret: (echo.s(1) | log_in.si(secret), secret),
     "pickled step before it": lambda secret: (echo.s(1).set(serializer="pickle") | log_in.si(secret), secret),

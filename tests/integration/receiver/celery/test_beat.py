@@ -199,6 +199,7 @@ async def test_a_separate_beat_says_that_a_worker_is_in_charge_too(team, tmp_pat
         (("-B", "--scheduler", "nowhere:Scheduler"), {}, "cannot import"),
         (("--scheduler", f"{MODULE}:Faulty"), {}, "needs --beat"),
         (("-B",), {"RECEIVER_ENCRYPT_ALL": "1", "RECEIVER_ENCRYPTION_KEYS": "A" * 43}, "name="),
+        (("-B",), {"RECEIVER_ENCRYPT_ALL": "1"}, "--beat needs RECEIVER_ENCRYPTION_KEYS"),
         ((), {"RECEIVER_BEAT": "1", "RECEIVER_HANDLER": "tests.support.receiver.jobs:app"}, "no Celery app"),
     ],
 )

@@ -10,6 +10,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from tests.faults.database.test_embedded_restore import take
+from tests.integration.receiver.celery.test_operating import Bookshop
 from tests.integration.receiver.embedded.test_page import ANY_PORT, visitor
 from tests.support.database.revealing import NEW_KEY, OLD_KEY, binary_log, reveals, tables_with
 from tests.support.processes.forked import python
@@ -72,6 +73,7 @@ async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, tmp
     async with after_all_tasks(embedded, secret, **variables) as (worker, client):
         assert await places_with(secret, embedded, client) == set()
         assert {said[::-1].rstrip("!") for _, said in await embedded.notes()} == {secret}
+        assert ("encryption of results" in str(worker.log)) == (backend == "files")
         (failed,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE handler = 'secrets.refuse'")
         page = (await client.get(f"/task?id={failed['task_id']}")).text
         assert "<b>PermissionError</b>: encrypted" in page
@@ -94,21 +96,22 @@ async def test_a_task_waits_for_a_worker_with_its_key_and_status_says_so(embedde
     monkeypatch.setenv(KEYS, OLD_KEY)
     waiting, plain = await to_thread(jobs.heard.delay, "secret"), await to_thread(jobs.echo.delay, 1)
 
-    async def verdict():
-        return json.loads((await ran.one("status", "--json", variables=embedded.variables)).out)["verdict"]
+    async def status():
+        return json.loads((await ran.one("status", "--json", variables=embedded.variables)).out)
 
     async with embedded.working("--page", ANY_PORT, app=APP, **keys) as worker, visitor(worker) as client:
         assert await to_thread(plain.get, timeout=60) == 1
         key_id = (await embedded.sql("SELECT handler_version FROM orbit_tasks WHERE state = 'WAITING'"))[0]
         key_id = key_id["handler_version"].removeprefix("encrypted-")[:8]
-        assert key_id in await verdict()
+        said = await status()
+        assert (said["missing_keys"], key_id in said["verdict"]) == ([key_id], True)
         assert key_id in (await client.get(f"/task?id={waiting.id}")).text
         assert await embedded.sql("SELECT attempt_count FROM orbit_tasks WHERE state = 'WAITING'") == [
             {"attempt_count": 0}
         ]
     async with embedded.working(app=APP, **{KEYS: f"{OLD_KEY},{NEW_KEY}"}):
         assert await to_thread(waiting.get, timeout=60) == ["secret"]
-        assert key_id not in await verdict()
+        assert key_id not in str(await status())
     assert await embedded.notes() == [("heard", "terces")]
 
 
@@ -122,9 +125,25 @@ async def test_a_result_waits_for_a_process_with_its_key(embedded, monkeypatch):
     async with embedded.working(app=APP):
         await eventually(lambda: embedded.sql("SELECT 1 FROM receiver_quarantine WHERE detail LIKE 'KeyMissing%%'"))
         status = await ran.one("status", variables=embedded.variables)
-        assert (status.code, "KeyMissing" in str(status.said), await embedded.notes()) == (1, True, [])
+        assert (status.code, KEYS in str(status.said), await embedded.notes()) == (1, True, [])
     async with embedded.working(app=APP, **{KEYS: OLD_KEY}):
         assert await eventually(embedded.notes, within_s=90) == [("k", "!terces")]
+
+
+async def test_the_tasks_of_a_lost_key_can_be_given_up_as_the_manual_says(embedded, monkeypatch, tmp_path):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
+    monkeypatch.setenv(KEYS, OLD_KEY)
+    sent, shell = await to_thread(jobs.heard.delay, "secret"), Bookshop(embedded.variables, tmp_path)
+    del shell.variables["RECEIVER_HANDLER"]
+    async with embedded.working(app=APP, **{KEYS: NEW_KEY}):
+        await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_tasks"))
+        (key_id,) = json.loads(await shell.run("receiver status --json"))["missing_keys"]
+        await shell.run(f"orbit task cancel {sent.id}")
+        listed = await eventually(lambda: shell.run("orbit task list --state waiting --json"))
+        left = [json.loads(line)["task_id"] for line in listed.splitlines() if f"encrypted-{key_id}" in line]
+        await shell.run(f"orbit task cancel {' '.join(left)}")
+        await eventually(lambda: embedded.sql(UNFINISHED), lambda rows: not rows)
+        assert "missing_keys" not in json.loads(await shell.run("receiver status --json"))
 
 
 async def test_a_new_key_works_and_a_wrong_one_stops_a_worker(embedded):
