@@ -10,15 +10,16 @@ from sqlalchemy.dialects import mysql
 from receiver import metadata
 from tests.support.checkout import ROOT
 
-_, *PARTS = re.split(r"^## (\w+)$", (ROOT / "docs/reference/tables.md").read_text(), flags=re.MULTILINE)
+PUBLIC, INTERNAL = (ROOT / "docs/reference/tables.md").read_text().split("## Tables for our own use")
+_, *PARTS = re.split(r"^## (\w+)$", PUBLIC, flags=re.MULTILINE)
 SECTIONS = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
 
 
 def test_the_page_has_every_table() -> None:
-    assert SECTIONS.keys() == metadata.tables.keys()
+    assert {*SECTIONS, *re.findall(r"^\| `(\w+)` \|", INTERNAL, re.MULTILINE)} == metadata.tables.keys()
 
 
-@pytest.mark.parametrize("name", metadata.tables)
+@pytest.mark.parametrize("name", SECTIONS)
 def test_a_section_has_the_columns_and_the_primary_key(name: str) -> None:
     table, section = metadata.tables[name], SECTIONS[name]
     columns = [(one.name, one.type.compile(mysql.dialect()) + (" NULL" if one.nullable else "")) for one in table.c]
