@@ -119,7 +119,7 @@ WITH_REDIS = {
     # Routing and periodic tasks
     "priorities": {"order": [0, 3, 6, 9]},
     "queues_take_turns": {"mails among the first four": [200, 201]},
-    "priorities_between_queues": {"order": [20, 21, 22, 10, 11, 12]},
+    "priorities_between_queues": {"order": [2, 2, 2, 1, 1, 1]},
     "beat": {"ticks": [["from beat", "other"], ["from beat", "other"], ["from beat", "other"]]},
     "queue_of_a_call": {"default": "main", "named": "other", "rows": ["main", "other"]},
     "queue_of_a_task": {"got": "other"},

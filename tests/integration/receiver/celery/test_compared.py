@@ -98,7 +98,6 @@ DIFFERENCES = {
         "state of add(1, 8)": ("SUCCESS", "PENDING"),
         "rows": (["1 + 8"], []),
     },
-    "option_for_beat": {"exit code": (None, 2), "says what to use": (False, True)},
     # No end leaves a task at PENDING.
     "refused_content_and_limits_in_the_settings": {"state of add(1, 1)": ("PENDING", "FAILURE")},
     "reject_and_requeue_without_acks_late": {

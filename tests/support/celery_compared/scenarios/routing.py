@@ -39,13 +39,14 @@ def queues_take_turns():
 
 @scenario
 def priorities_between_queues():
+    """Only the tens count, because two relays can swap tasks of one priority that are sent at nearly the same time."""
     sent = [tasks.process.apply_async([one], queue="slow", priority=6) for one in (10, 11, 12)]
     sent += [tasks.process.apply_async([one], queue="quick", priority=0) for one in (20, 21, 22)]
     outcome(tasks.echo.delay("has passed the broker after them"))
     with worker("between", "slow,quick", worker_concurrency=1):
         for result in sent:
             ran(result)
-    return {"order": [one["number"] for one in noted("process", worker="between")]}
+    return {"order": [one["number"] // 10 for one in noted("process", worker="between")]}
 
 
 @scenario

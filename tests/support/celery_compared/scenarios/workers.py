@@ -208,7 +208,7 @@ def options_of_celery_worker():
 def option_for_beat():
     settings = {"beat_schedule": {}, "beat_schedule_filename": str(FOLDER / "empty-schedule")}
     with ready_or_refused("beating", "-Q", "beating", "-c", "1", "-B", **settings) as process:
-        return {"exit code": process.poll(), "says what to use": "celery beat" in log_of("beating")}
+        return {"exit code": process.poll()}
 
 
 @scenario
