@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.replay import READ_MAX
 from orbit.sdk import DeliveryState, HTTPError, new_operation_key
+from orbit.sdk.http.transport import CONNECTIONS
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.quarantine.refusal import KEPT, Refusal
 from receiver.quarantine.rows import State
-from receiver.restore.deliveries import IDS, PAGE, frozen
+from receiver.restore.deliveries import IDS, frozen
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -164,8 +165,9 @@ async def _change_each(
             elif done is None or error.code != done:
                 raise
 
-    for start in range(0, len(delivery_ids), PAGE):
-        await asyncio.gather(*map(one, delivery_ids[start : start + PAGE]))
+    # More at a time would wait for a connection, and give up if Orbit is slow.
+    for start in range(0, len(delivery_ids), CONNECTIONS):
+        await asyncio.gather(*map(one, delivery_ids[start : start + CONNECTIONS]))
     return refused
 
 
