@@ -179,6 +179,7 @@ async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(e
         assert {name for one in expressions() for name in names(one)} - Scraped(text).labels.keys() <= {
             "up",
             "receiver_missing_events",  # until its first check
+            "receiver_beat_in_charge",  # only once a worker has had --beat
         }
     shared = re.compile(r"orbit_(tasks|oldest|queue|deliveries|overdue|schedules)\w*")
     for expression in expressions():
