@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC
+from hmac import compare_digest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -35,7 +36,7 @@ class Candidate(NamedTuple):
 
 def is_available(lease: Lease | None, token: str) -> bool:
     """Whether the turn with this token may begin. It has the lease already if its COMMIT has got no answer."""
-    return lease is None or not lease.is_held or lease.holder.token == token
+    return lease is None or not lease.is_held or compare_digest(lease.holder.token, token)
 
 
 async def take(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
@@ -75,7 +76,7 @@ def is_ours(writer: Writer, scope: Mapping[str, str], token: str) -> bool:
 
 def _if_ours(value: str | None, token: str) -> Holder | None:
     holder = msgspec.json.decode(value, type=Holder) if value else None
-    return holder if holder is not None and holder.token == token else None
+    return holder if holder is not None and compare_digest(holder.token, token) else None
 
 
 async def _write(transaction: Transaction, scope: Mapping[str, str], holder: Holder) -> None:
