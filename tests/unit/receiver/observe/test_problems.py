@@ -64,7 +64,7 @@ def test_one_cause_is_one_problem() -> None:
     stopped = IDLE._replace(failing=many, given_up=many, deliveries={DeliveryState.EXPIRED: 1500}, overdue_s=1000.0)
     (found,) = problems(failing, None, stopped, ID, quarantined=1000)
     assert found.title == f"1,500 results cannot be stored: {CAUSE}"
-    for said in ("No other events are sent", "at least 3 new events in a row", "restart the receiver"):
+    for said in ("No other events are sent", "at least 3 new events in a row", "restart the workers"):
         assert said in found.advice
     assert shlex.split(found.command) == ["receiver", "quarantine", "redeliver", "--cause", CAUSE]
     # If Orbit cannot be reached, it cannot say what is waiting either.
