@@ -110,14 +110,19 @@ def _has_option(celery: Any, name: str, of_call: object) -> bool:
 
 
 def _calls_in(value: object) -> Iterator[tuple[str, object]]:
-    """Yield the task and the option of each signature in a value."""
-    if isinstance(value, dict):
-        if isinstance(name := value.get("task"), str) and isinstance(options := value.get("options"), dict):
+    """Yield the task and the option of each signature in a value. With pickle, a value can contain itself."""
+    unread, seen = [value], set()
+    while unread:
+        one = unread.pop()
+        if not isinstance(one, dict | list | tuple) or id(one) in seen:
+            continue
+        seen.add(id(one))
+        if not isinstance(one, dict):
+            unread.extend(one)
+            continue
+        if isinstance(name := one.get("task"), str) and isinstance(options := one.get("options"), dict):
             yield name, options.get(ENCRYPTED)
-        value = list(value.values())
-    if isinstance(value, list | tuple):
-        for one in value:
-            yield from _calls_in(one)
+        unread.extend(one.values())
 
 
 def stored(message: Message) -> Message:

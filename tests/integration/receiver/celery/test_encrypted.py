@@ -46,6 +46,13 @@ async def test_a_task_without_the_option_stays_readable(shop, serializer):
     assert {"receiver_outbox", "receiver_results"} <= set(await tables_with(shop.sql, SECRET))
 
 
+async def test_a_pickled_argument_may_contain_itself(shop):
+    ring = []
+    ring.append(ring)
+    await to_thread(echo.apply_async, [ring], serializer="pickle")
+    assert len(await shop.sql("SELECT 1 FROM receiver_outbox")) == 1
+
+
 async def test_one_setting_encrypts_all_tasks_unless_they_refuse(shop, monkeypatch):
     monkeypatch.setenv("RECEIVER_ENCRYPT_ALL", "1")
     assert await outcome(shop, await to_thread(echo.delay, SECRET)) == SECRET
