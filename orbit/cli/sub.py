@@ -27,6 +27,7 @@ from orbit.sdk import (
     OrbitClient,
     new_operation_key,
 )
+from orbit.sdk.http.transport import CONNECTIONS
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.printer import Printer, json_option
@@ -227,7 +228,10 @@ def grant_expired(subscription_id: str, attempts: int) -> None:
         while True:
             page = await client.list_deliveries(subscription_id, state=DeliveryState.EXPIRED, after=after)
             expired = page.deliveries
-            await asyncio.gather(*(client.grant(new_operation_key(), one.delivery_id, attempts) for one in expired))
+            # More at a time would wait for a connection, and give up if Orbit is slow.
+            for start in range(0, len(expired), CONNECTIONS):
+                some = expired[start : start + CONNECTIONS]
+                await asyncio.gather(*(client.grant(new_operation_key(), one.delivery_id, attempts) for one in some))
             granted += len(expired)
             if not isinstance(page.next, str):
                 break
