@@ -240,12 +240,16 @@ async def test_a_retry_only_counts_as_waiting_from_when_it_is_due(shop):
     subscription = await shop.subscribe()
     await insert(shop, subscription, 3, "LEASED", spent=2)
     await insert(shop, subscription, 2, "PENDING", spent=2)
+    await shop.change(
+        "UPDATE deliveries SET updated_at = UTC_TIMESTAMP(6) - INTERVAL 2 MINUTE"
+        f" WHERE subscription_id = '{subscription}' AND state = 'PENDING'"
+    )
 
     depths = await shop.platform.pool.read(read_depths, budget_s=BUDGET_S)
 
     (depth,) = (one for one in depths.subscriptions if one.subscription_id == subscription)
     assert (depth.delayed, depth.deliveries) == (3, {"PENDING": 2, "LEASED": 0, "EXPIRED": 0})
-    assert 0 < depth.pending_s < 3_000
+    assert 60 < depth.pending_s < 3_000
 
 
 @pytest.mark.long
