@@ -59,11 +59,7 @@ def task_of(
     if not_before is not None and delay_s:
         raise InvalidRequest("give delay_s or not_before, not both")
     check_size(payload, limits)
-    try:
-        # Only the caller, who owns the payload, reads this error, unless that is a handler whose errors are logged.
-        content = payload_of(payload, name_keys=not logs_details())
-    except Unfit as error:
-        raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
+    content = json_of(payload)
     first_ms, longest_ms = _waits_ms(retry_delay_s, retry_max_delay_s)
     retry = RetryPolicy(
         max_attempts=whole(max_attempts, "max_attempts"),
@@ -94,6 +90,15 @@ def task_of(
         delay_ms=milliseconds(0 if delay_s is None else delay_s, "delay_s", 0, DELAY_MS_MAX) or UNSET,
         not_before=UNSET if not_before is None else _start(not_before),
     )
+
+
+def json_of(payload: object) -> bytes:
+    """Return the JSON of a payload. Raises InvalidRequest."""
+    try:
+        # Only the caller, who owns the payload, reads this error, unless that is a handler whose errors are logged.
+        return payload_of(payload, name_keys=not logs_details())
+    except Unfit as error:
+        raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
 
 
 def default_timeout_ms(needed_ms: int) -> int:

@@ -24,9 +24,9 @@ from orbit.runtime.exceptions import members
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
-from orbit.sdk.usercode.exceptions import logs_details
-from orbit.sdk.usercode.functions import is_awaitable, was_awaited
-from orbit.sdk.usercode.results import TooLarge, Unfit, payload_of, text_of
+from orbit.sdk.submission import json_of
+from orbit.sdk.usercode.functions import is_pending
+from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.encryption.cipher import Damaged, decrypt, digests_of, encrypt, key_id_of
 from receiver.encryption.keys import configured_keys
 from receiver.flows.end import End, result_with
@@ -96,11 +96,9 @@ def _stored(ciphertext: str, options: Options) -> tuple[object, Options]:
 
 def _canonical(payload: object) -> bytes:
     """Equal payloads must have equal digests, whatever the order of their members."""
+    text = json_of(payload)
     try:
-        text = payload_of(payload, name_keys=not logs_details())
         return strict.canonical(strict.parse(text, max_bytes=len(text)))
-    except Unfit as error:
-        raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
     except InvalidJSON as error:
         raise InvalidRequest(f"payload: {error.reason}") from None
 
@@ -134,19 +132,15 @@ def decrypting(handler: RegisteredHandler) -> RegisteredHandler:
         with encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
-        return finish(value, context) if _is_pending(value) else result_for(value, context.task_id)
+        return finish(value, context) if is_pending(value) else result_for(value, context.task_id)
 
     async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
         with encrypting_failures(context.task_id):
-            while _is_pending(rest):
+            while is_pending(rest):
                 rest = await rest
         return result_for(rest, context.task_id)
 
     return dataclasses.replace(handler, function=call, takes_context=True, payload=Decoder(msgspec.Raw))
-
-
-def _is_pending(value: object) -> bool:
-    return is_awaitable(value) and not was_awaited(value)
 
 
 def result_for(value: object, task_id: str) -> object:

@@ -73,8 +73,8 @@ def _start_for(task_id: str) -> str:
     return f'{{"{MARK}":"{task_id} '
 
 
-def is_marked(task_id: str, value: object) -> bool:
-    """Whether a worker's value is one of `hand_back`."""
+def hands_back(task_id: str, value: object) -> bool:
+    """Whether a worker is about to hand the payload back with this value, which is not yet JSON."""
     return isinstance(value, dict) and str(value.get(MARK)).startswith(task_id)
 
 

@@ -12,7 +12,7 @@ from orbit.runtime.records import emit
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.exceptions import details
-from orbit.sdk.usercode.functions import is_awaitable, was_awaited
+from orbit.sdk.usercode.functions import is_pending
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -72,11 +72,11 @@ def retrying(handler: RegisteredHandler, classes: Classes) -> RegisteredHandler:
             _raise_if_declared(error, classes, handler, context)
             raise
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
-        return finish(value, context) if _is_pending(value) else value
+        return finish(value, context) if is_pending(value) else value
 
     async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
         try:
-            while _is_pending(rest):
+            while is_pending(rest):
                 rest = await rest
         except Exception as error:
             _raise_if_declared(error, classes, handler, context)
@@ -84,10 +84,6 @@ def retrying(handler: RegisteredHandler, classes: Classes) -> RegisteredHandler:
         return rest
 
     return dataclasses.replace(handler, function=call, takes_context=True)
-
-
-def _is_pending(value: object) -> bool:
-    return is_awaitable(value) and not was_awaited(value)
 
 
 def _raise_if_declared(error: Exception, classes: Classes, handler: RegisteredHandler, context: TaskContext) -> None:

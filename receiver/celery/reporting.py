@@ -12,7 +12,7 @@ from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app.encrypted import members_for, members_for_failure
-from receiver.app.exactly_once import is_marked
+from receiver.app.exactly_once import hands_back
 from receiver.celery import collecting, encrypted, large, packing, writing
 from receiver.celery.running import NON_FINAL_CODES
 from receiver.encryption.cipher import length_for
@@ -47,7 +47,7 @@ def with_end(
         if encrypted.is_running() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise
-    if collector.is_empty and (is_marked(context.task_id, value) or not encrypted.is_running()):
+    if collector.is_empty and (hands_back(context.task_id, value) or not encrypted.is_running()):
         return value
     try:  # inside a list, because it will be one level deeper
         text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""

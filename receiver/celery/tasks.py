@@ -302,7 +302,7 @@ def _encrypting(work: Callable[[], object], context: TaskContext) -> object:
     """Run an encrypted task that has another result backend. With ours, `with_end` does this."""
     with encrypting_failures(context.task_id):
         value = work()
-    return value if exactly_once.is_marked(context.task_id, value) else result_for(value, context.task_id)
+    return value if exactly_once.hands_back(context.task_id, value) else result_for(value, context.task_id)
 
 
 def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -> None:

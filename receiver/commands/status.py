@@ -137,7 +137,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         found["verdict"] = verdict_on(surveyed.all_problems, summary).sentence
     found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
     if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
-        lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].lacking_keys}
+        lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].missing_keys}
         found |= {name: list(values) for name, values in lacking.items() if values}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)

@@ -38,7 +38,7 @@ async def run(function: Function, call: CallScope, events: list[Event]) -> None:
         result = await _in_thread(function, call, argument) if in_thread else _on_loop(function, call, argument)
         returned, may_hold_blocking = True, in_thread and call.dbapi.blocking and functions.is_awaitable(result)
         # An async function that returns a coroutine has forgotten its `await`.
-        while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
+        while result is not None and functions.is_pending(result):
             result = await result
         if may_hold_blocking and call.dbapi.failure is not None:
             raise call.dbapi.failure  # the awaitable has caught it

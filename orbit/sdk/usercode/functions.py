@@ -60,6 +60,11 @@ def was_awaited(value: object) -> bool:
     return isinstance(value, CoroutineType) and inspect.getcoroutinestate(value) != inspect.CORO_CREATED
 
 
+def is_pending(value: object) -> TypeGuard[Awaitable[Any]]:
+    """Whether a value is yet to be awaited."""
+    return is_awaitable(value) and not was_awaited(value)
+
+
 def close(value: Awaitable[Any]) -> None:
     """Close a coroutine that will not be awaited. Otherwise, Python prints a warning about it."""
     if isinstance(value, CoroutineType):

@@ -59,7 +59,7 @@ class Queues:
         """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
         return not self.workers_of(name) and all(one.queue_names for one in self.workers if not one.draining)
 
-    def lacking_key(self, kind: Kind) -> str | None:
+    def missing_key(self, kind: Kind) -> str | None:
         """Return the id of the key that these tasks need, if their queue has workers, but none with that key."""
         if (key_id := key_id_in(kind.handler_version)) is None:
             return None
@@ -69,7 +69,7 @@ class Queues:
 
     def obstacle_for(self, kind: Kind, name: str) -> str | None:
         """Like `obstacle_in`, for the tasks of a kind in the queue with this name."""
-        if (key_id := self.lacking_key(kind)) is not None:
+        if (key_id := self.missing_key(kind)) is not None:
             return f"It is encrypted, and no worker of its queue has the key {key_id}."
         return self.obstacle_in(name)
 

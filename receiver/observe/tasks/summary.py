@@ -81,7 +81,7 @@ class Summary(NamedTuple):
     figures: TaskFigures
     failing_schedules: list[str]
     paused: list[str]
-    lacking_keys: Sequence[str] = ()
+    missing_keys: Sequence[str] = ()
     """The ids of the encryption keys that unfinished tasks need, and their workers lack."""
 
 
@@ -126,7 +126,7 @@ async def summary_of(reader: Reader) -> Summary:
         figures,
         [*await _failing_schedules(reader), *await _failing_beat_entries(reader)],
         paused,
-        lacking_keys(reader.queues, figures),
+        missing_keys(reader.queues, figures),
     )
 
 
@@ -158,12 +158,12 @@ async def _with_real_name(reader: Reader, group: Group) -> Group:
     return replace(group, name=page.tasks[0].name) if page.tasks else group
 
 
-def lacking_keys(queues: Queues, figures: TaskFigures) -> list[str]:
+def missing_keys(queues: Queues, figures: TaskFigures) -> list[str]:
     """A delayed task counts too, so that a key that was removed too early is missed before it is due. No I/O."""
     kinds = (
         Kind(one.handler, one.handler_version, one.payload_version) for one in figures.kinds if one.due or one.delayed
     )
-    return sorted({key_id for kind in kinds if (key_id := queues.lacking_key(kind))})
+    return sorted({key_id for kind in kinds if (key_id := queues.missing_key(kind))})
 
 
 def groups_in(causes: TaskCauses) -> list[Group]:
@@ -257,8 +257,8 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
     if summary and summary.unserved:
         names = ["some waiting tasks" if name == UNKNOWN else name for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")
-    if summary and summary.lacking_keys:
-        parts.append(f"encrypted tasks wait for a worker with the key {' or '.join(summary.lacking_keys)}")
+    if summary and summary.missing_keys:
+        parts.append(f"encrypted tasks wait for a worker with the key {' or '.join(summary.missing_keys)}")
     if summary and summary.paused:  # somebody may have forgotten to resume
         parts.append(f"a person has paused {' and '.join(summary.paused)}")
     if summary and (count := len(summary.failing_schedules)):

@@ -509,13 +509,11 @@ async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler
     usual = variables | {"RECEIVER_HANDLER": own}
     async with Receiver(variables=usual):
         pass
-    answers = [
-        *await ran("replay --missing", f"reprocess --run a --handler {other}", variables=usual),
-        *await ran(
-            "replay --missing", f"reprocess --run b --handler {own}", variables=usual | {"RECEIVER_HANDLER": other}
-        ),
-    ]
-    assert ["warning" in str(one.said) for one in answers] == [False, False, True, True]
+    for answer in await ran("replay --missing", f"reprocess --run a --handler {other}", variables=usual):
+        assert "warning" not in str(answer.said)
+    with_wrong_function = usual | {"RECEIVER_HANDLER": other}
+    for answer in await ran("replay --missing", f"reprocess --run b --handler {own}", variables=with_wrong_function):
+        assert "warning" in str(answer.said)
     await ran("bind", "replay --missing", variables=variables)
     async with Receiver(variables=usual):
         assert [one.code for one in await ran("status", "dismiss", "status", variables=usual)] == [1, 0, 0]
