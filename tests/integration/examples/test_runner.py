@@ -85,6 +85,7 @@ async def test_the_retry_prints_the_two_lines_and_the_platform_says_the_same(
     assert first.instance_id == second.instance_id
 
 
+@pytest.mark.long
 async def test_worker_and_producer_work_together_and_a_repeated_key_makes_no_second_task(
     environ: dict[str, str],
 ) -> None:

@@ -84,6 +84,7 @@ async def test_a_signal_to_all_processes_drains(variables, tmp_path, which):
     assert not any(map(is_alive, pids))
 
 
+@pytest.mark.long
 async def test_libraries_work_in_a_child_and_a_new_child_has_its_parents_code(variables, tmp_path):
     traced, spans = recording(tmp_path)
     code = shutil.copy(ROOT / "tests/support/receiver/with_children.py", tmp_path / "deployed.py")

@@ -66,6 +66,7 @@ async def running(tmp_path, variables):
         await process.wait()
 
 
+@pytest.mark.long
 async def test_one_ctrl_c_ends_it_with_a_drain(running):
     os.killpg(running.process.pid, signal.SIGINT)
     await running.logged("draining")

@@ -66,6 +66,7 @@ async def test_the_attempts_outlast_a_provider_that_refuses_for_30_s(variables, 
 
 
 @pytest.mark.parametrize("page", ["django.md", "sqlalchemy.md"])
+@pytest.mark.long
 async def test_the_task_of_a_guide_survives_a_night_and_a_kill_before_its_start(
     page, variables, shop, client, node, api
 ):

@@ -21,6 +21,7 @@ def channel(shop, monkeypatch):
         yield connection.default_channel
 
 
+@pytest.mark.long
 async def test_a_declaration_is_kombus_tuple_with_the_number_of_due_tasks(channel):
     for options in ({}, {"countdown": -1}, {"countdown": 3600}, {"queue": "Mail"}, {"queue": "邮件 100%"}):
         await to_thread(jobs.mail.apply_async, **options)

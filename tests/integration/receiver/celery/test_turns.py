@@ -3,6 +3,8 @@
 
 from asyncio import to_thread
 
+import pytest
+
 from orbit.sdk.runner.service import registry_of
 from receiver import App
 from tests.integration.receiver.celery.test_work import variables, working  # noqa: F401 - a fixture
@@ -13,6 +15,7 @@ from tests.support.receiver import celery_jobs as jobs
 STARTED = "SELECT handler_version FROM tasks JOIN attempts USING (task_id) WHERE tasks.queue_id = %s ORDER BY leased_at"
 
 
+@pytest.mark.long
 async def test_a_call_that_names_another_queue_does_not_wait_for_a_backlog(variables, credentials, platform_dsn):
     for _ in range(20):
         await to_thread(jobs.add.delay, 1, 2)

@@ -117,6 +117,7 @@ async def shop(
     return Shop(api, receiver, platform_dsn, ran, variables, variables | theirs)
 
 
+@pytest.mark.long
 async def test_a_failed_result_is_found_by_its_key_and_names_it(shop: Shop) -> None:
     ((task_id, delivery_id),) = (await shop.fail("order-4711")).items()
     await shop.change("state = 'EXPIRED'")

@@ -97,6 +97,7 @@ async def test_the_next_replay_compares_what_an_interrupted_one_has_left(applica
     assert await states(application) == {first: "submitted", held["operation_key"]: "refused"}
 
 
+@pytest.mark.long
 async def test_other_arguments_are_reported_until_they_are_dismissed(application, run, first):
     _, status, dismissed, after = await run("replay --missing", "status", "dismiss", "status", mails="7")
     assert (status.code, f"{first} (mail)" in str(status.said)) == (1, True)

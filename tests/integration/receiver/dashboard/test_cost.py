@@ -29,6 +29,7 @@ async def copy_first_task(desk, numbers, **columns):
     await copy_row(desk, "receiver_outbox", "LENGTH(operation_key) = 32", numbers, due_at=later, **columns)
 
 
+@pytest.mark.long
 async def test_a_full_outbox_is_not_read(desk):
     await named_rows(desk.dsn, "ALTER TABLE receiver_outbox STATS_AUTO_RECALC = 0")
     await desk.send(echo.s(1))

@@ -95,6 +95,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert (await desk.open("./")).title == "No worker serves mail"
 
 
+@pytest.mark.long
 async def test_a_replacement_is_no_second_row_and_a_double_click_acts_once(desk, api):
     await desk.send(failing=charge.s(1), replaced=hand_over.s("word"))
     async with desk.working():

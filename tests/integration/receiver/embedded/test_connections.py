@@ -21,6 +21,7 @@ def warnings_of_limit(worker):
     return [line for line in worker.log if "max_user_connections" in line]
 
 
+@pytest.mark.long
 async def test_the_start_warns_with_the_figures_and_the_setting(embedded):
     await limit(embedded, 10)
     async with embedded.working("--concurrency", "2") as worker:

@@ -15,6 +15,7 @@ from tests.support.receiver.process import WAIT_S, message
 CELERY = "tests.support.receiver.celery_jobs:app"
 
 
+@pytest.mark.long
 async def test_it_says_what_it_serves_and_nothing_of_its_node(embedded):
     options = ("--queues", "slow", "--hostname", "mail@shop", "--page", "127.0.0.1:0")
     async with embedded.working(*options, app=CELERY) as worker:
