@@ -115,7 +115,12 @@ def table(files: Sequence[dict[str, Any]]) -> str:
         f" | **{line.middle:.2f}** ({line.worst:.2f} to {line.best:.2f}) |"
         for line in lines(files)
     ]
-    rows += ["", "| the load of an embedded Orbit on your MySQL | median |", "| --- | --- |", *_load(files)]
+    rows += [
+        "",
+        "| the load of an embedded Orbit on your MySQL | median (least to most) |",
+        "| --- | --- |",
+        *_load(files),
+    ]
     machines = sorted({_machine(file["machine"]) for file in files})
     versions = sorted({file["machine"]["version"] for file in files})
     busy = max(file["machine"]["busy_before"] for file in files)
@@ -139,7 +144,8 @@ def _load(files: Iterable[dict[str, Any]]) -> Iterator[str]:
     results = {file["file"]: file["results"] for file in files}
     for text, bench, part, name in LOAD:
         if found := results.get(bench):
-            yield f"| {text} | {median(sample[part][name] for sample in found[0]['samples']['subject']):.1f} |"
+            values = [sample[part][name] for sample in found[0]["samples"]["subject"]]
+            yield f"| {text} | {median(values):.1f} ({min(values):.1f} to {max(values):.1f}) |"
 
 
 def _machine(machine: dict[str, Any]) -> str:

@@ -37,7 +37,7 @@ def test_a_figure_is_shown_without_the_limit_that_the_project_has_set_itself() -
     file = result("statements/s", "lower", 1, 2, 4) | {"file": "idle"}
     samples = [{"values": {"statements/s": value}} for value in (9, 4, 5)]
     file["results"][0] |= {"reference_name": "limit", "samples": {"subject": samples}}
-    assert "at rest | 5.0 |" in table([file])
+    assert "at rest | 5.0 (4.0 to 9.0) |" in table([file])
     assert "limit" not in table([file])
 
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
-from bench.report import RESULTS, read, shown
+from bench.report import RESULTS, lines, read, shown
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 
@@ -14,47 +14,44 @@ HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
 
 
 class Source(NamedTuple):
-    """What a row reports, and a word by which it names the other side. Of several cases, each side's best counts."""
+    """What a row reports, and a word by which it names the other side."""
 
     benchmark: str
-    cases: tuple[str, ...]
+    case: str
     unit: str
     other: str
 
 
 ROWS = [
-    Source("steady", ("beside Celery on Redis at 20/s",), "p50 ms to start", "Redis"),
-    Source("steady", ("beside django-tasks-db at 20/s",), "p50 ms to start", "django-tasks-db"),
-    Source("steady", ("beside django-tasks-db at 20/s",), "CPU ms", "django-tasks-db"),
-    Source("application", ("beside Celery on Redis",), "tasks/s", "Redis"),
-    Source("application", ("beside django-tasks-db",), "tasks/s", "django-tasks-db"),
-    Source("roundtrip", ("idle, 50 ms between orders, child processes",), "p50 ms", "procrastinate"),
-    Source("worker", ("concurrency 8", "concurrency 32"), "tasks/s", "procrastinate"),
-    Source("handler", ("text",), "events/s", "SQLAlchemy"),
-    Source("django_handler", ("ORM",), "events/s", "Django"),
+    Source("steady", "beside Celery on Redis at 20/s", "p50 ms to start", "Redis"),
+    Source("steady", "beside django-tasks-db at 20/s", "p50 ms to start", "django-tasks-db"),
+    Source("steady", "beside django-tasks-db at 20/s", "CPU ms", "django-tasks-db"),
+    Source("application", "beside Celery on Redis", "tasks/s", "Redis"),
+    Source("application", "beside django-tasks-db", "tasks/s", "django-tasks-db"),
+    Source("roundtrip", "idle, 50 ms between orders, child processes", "p50 ms", "procrastinate"),
+    Source("worker", "concurrency 8", "tasks/s", "procrastinate"),
+    Source("handler", "text", "events/s", "SQLAlchemy"),
+    Source("django_handler", "ORM", "events/s", "Django"),
 ]
 """In the order of the table."""
 
 
-def measured(source, side):
-    """The best value of "subject" or "reference", rounded to two digits."""
-    lines = [line for result in FILES[source.benchmark]["results"] for line in result["lines"]]
-    lines = [line for line in lines if line["case"] in source.cases and line["unit"] == source.unit]
-    assert len(lines) == len(source.cases)
-    best = max if lines[0]["better"] == "higher" else min
-    return float(f"{best(line[side] for line in lines):.2g}")
+def measured(source):
+    """Our value, the other's, and the median, worst and best ratio, each rounded to two digits."""
+    (line,) = (one for one in lines([FILES[source.benchmark]]) if (one.case, one.unit) == (source.case, source.unit))
+    sides = [float(side.rpartition(": ")[2]) for side in (line.subject, line.reference)]
+    return [float(f"{value:.2g}") for value in (*sides, line.middle, line.worst, line.best)]
 
 
-def printed(cell):
-    return float(re.search(r"\d[\d,.]*", cell)[0].replace(",", ""))
+def printed(cells):
+    return [float(one.replace(",", "")) for one in re.findall(r"\d[\d,.]*", " ".join(cells))]
 
 
 @pytest.mark.parametrize("name", HEADERS)
 def test_each_row_has_the_figures_of_its_own_measurement(name):
     rows = Page(f"../{name}").table(HEADERS[name])
-    for source, (work, ours, theirs) in zip(ROWS, rows, strict=True):
-        assert printed(ours) == measured(source, "subject"), work
-        assert printed(theirs) == measured(source, "reference"), work
+    for source, (work, ours, theirs, ratio) in zip(ROWS, rows, strict=True):
+        assert printed([ours, theirs, ratio]) == measured(source), work
         assert source.other in theirs, work
 
 
