@@ -6,7 +6,7 @@ lazy                 loads the work of a command when its arguments are right
 options              the options that several commands have
 celery_options       what `work` says to an option of `celery worker`
 running              init, migrate, demo, consume and work
-reading              doctor, status, show, tail and verify
+reading              doctor, status, tasks, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
 keys                 make-key
 outbox, quarantine   the commands below these two

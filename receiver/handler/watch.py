@@ -28,7 +28,10 @@ if TYPE_CHECKING:
     from receiver.handler.function import Function
     from receiver.handler.transaction import CallScope
 
-_OUTSIDE: Final = "a write through another connection would not commit with the event: use the handler's transaction"
+_OUTSIDE: Final = (
+    "a write through another connection would not commit with the event: use the handler's transaction."
+    " A task with exactly_once must write and send from its own thread"
+)
 
 
 def watch() -> None:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
+
 _LOST: Final = "Its worker was killed, or has lost its connection."
 _TOO_LONG: Final = "It has reached its time limit."
 _STOPPED: Final = "It was asked to stop while it ran."
 _NOT_IN_TIME: Final = "Its worker has ended before it started."
+_NO_KEY: Final = f"The workers that got it lacked an encryption key that it needs. {RESTORE_KEY}"
 _MEANINGS: Final = {
     "LEASE_EXPIRED": _LOST,
     "LEASE_LOST": _LOST,
@@ -22,7 +25,8 @@ _MEANINGS: Final = {
     "DEADLINE_EXCEEDED": "Its time has run out while it waited.",
     "INVALID_PAYLOAD": "Its arguments do not fit its function, so a retry only helps after a deploy.",
     "TASK_NOT_LOADED": "The workers that got it did not have its code.",
-    "KEY_MISSING": "The workers that got it lacked an encryption key that it needs.",
+    "KEY_MISSING": _NO_KEY,
+    KeyMissing.__name__: _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",

@@ -255,7 +255,7 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
     if urgent:
         parts.append(f"{_tasks(urgent, 'needs', 'need')} a person")
     if summary and summary.unserved:
-        names = ["some waiting tasks" if name == UNKNOWN else name for name in summary.unserved]
+        names = ["some waiting tasks" if name == UNKNOWN else f"the queue {name}" for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")
     if summary and summary.missing_keys:
         parts.append(f"encrypted tasks wait for a worker with the key {' or '.join(summary.missing_keys)}")

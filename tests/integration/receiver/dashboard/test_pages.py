@@ -53,7 +53,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert (await desk.listed(queue="mail"), await desk.listed(name="shop.charge")) == (["letter"], ["member"])
 
         first, status = await desk.open("./"), await collect(desk.settings, None)
-        assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves mail"
+        assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves the queue mail"
         assert status["unserved_queues"] == ["mail"]
         assert (bool(status["problems"]), "verdict problem" in first.html) == (True, True)
         answer = await ran.one("tasks", "--json", variables=desk.variables)
@@ -92,7 +92,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert re.search("Sent .* Rolled back.* Committed", (await desk.open("task?id=shop.credit[body]")).text)
         assert "Retried alice" in (await desk.open("task?id=member")).text
         assert (await desk.notes(), sorted(await desk.listed())) == (["body", "final"], before)
-        assert (await desk.open("./")).title == "No worker serves mail"
+        assert (await desk.open("./")).title == "No worker serves the queue mail"
 
 
 @pytest.mark.long
@@ -166,7 +166,7 @@ async def test_a_question_about_a_waiting_task_does_not_interrupt_it_once_it_run
         desk.broken.unlink()
         await desk.until(slow="succeeded")
         assert ((await desk.open("./")).title, await desk.listed(queue="pdf")) == (
-            "No worker serves pdf",
+            "No worker serves the queue pdf",
             ["elsewhere"],
         )
 

@@ -122,8 +122,10 @@ async def test_a_result_waits_for_a_process_with_its_key(embedded, monkeypatch):
         await embedded.commit(jobs.shout.statement("secret", key="k"))
         await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_tasks WHERE state = 'SUCCEEDED'"))
     await embedded.sql("UPDATE orbit_subscriptions SET enabled = TRUE")
-    async with embedded.working(app=APP):
+    async with embedded.working("--page", ANY_PORT, app=APP) as worker, visitor(worker) as client:
         await eventually(lambda: embedded.sql("SELECT 1 FROM receiver_quarantine WHERE detail LIKE 'KeyMissing%%'"))
+        page = await eventually(lambda: client.get("/"), lambda answer: "KeyMissing" in answer.text)
+        assert KEYS in page.text
         status = await ran.one("status", variables=embedded.variables)
         assert (status.code, KEYS in str(status.said), await embedded.notes()) == (1, True, [])
     async with embedded.working(app=APP, **{KEYS: OLD_KEY}):
