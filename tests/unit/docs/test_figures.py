@@ -24,7 +24,6 @@ class Source(NamedTuple):
 
 ROWS = [
     Source("steady", "beside Celery on Redis at 20/s", "p50 ms to start", "Redis"),
-    Source("steady", "beside django-tasks-db at 20/s", "p50 ms to start", "django-tasks-db"),
     Source("steady", "beside django-tasks-db at 20/s", "CPU ms", "django-tasks-db"),
     Source("application", "beside Celery on Redis", "tasks/s", "Redis"),
     Source("application", "beside django-tasks-db", "tasks/s", "django-tasks-db"),
