@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _OUTSIDE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."
-    " A task with exactly_once must write and send from its own thread"
+    " A task with exactly_once must write and send in the thread that runs it"
 )
 
 
