@@ -93,7 +93,6 @@ async def test_a_site_tests_its_celery_tasks(site):
     ],
     ids=["processes", "threads", "a plain runner", "the app as a runner"],
 )
-@pytest.mark.long
 async def test_tasks_succeed_after_mysql_has_closed_their_connections(dsn, variables, command):
     del variables["ORBIT_SUBSCRIPTION_ID"]
     if command[0] == "work":

@@ -92,7 +92,6 @@ def test_each_documented_variable_has_a_proof():
         pytest.param("plain", "", marks=pytest.mark.long),
     ],
 )
-@pytest.mark.long
 async def test_a_worker_with_an_embedded_orbit_follows_the_settings(embedded, way, options):  # noqa: F811
     settings = {
         "RECEIVER_HANDLER": APP,
