@@ -10,7 +10,7 @@ from orbit.sdk import OrbitClient
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import celery_jobs as jobs
 from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
+from tests.support.receiver.process import ReceiverProcess, deliveries, message, outcome, receiver_variables
 
 APP = "tests.support.receiver.celery_jobs:app"
 
@@ -94,7 +94,7 @@ async def test_a_wrong_setting_is_named_at_the_start(variables, settings):
 
 
 @pytest.mark.long
-async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_alarm(variables, shop):
+async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_alarm(variables, shop, platform_dsn):
     numbers = range(1, 61)
     expected = sorted(("", f"{word} {number}") for word in ("added", "credit") for number in numbers)
     for number in numbers:
@@ -104,8 +104,15 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
         process.send(signal.SIGKILL)
         await process.ended()
     assert len(await shop.notes()) < len(expected), "the kill came too late"
-    async with working(variables):
+    async with working(variables) as process:
         await eventually(lambda: ends(shop), lambda found: len(found) >= 3 * len(numbers), within_s=120)
+        # A replay leaves a result that is not acknowledged to the next worker, which would not change its task.
+        (started,) = await process.logged(message("consuming"))
+        await eventually(
+            lambda: deliveries(platform_dsn, started["subscription_id"]),
+            lambda rows: {row["state"] for row in rows} == {"ACKED"},
+            within_s=60,  # the killed worker's leases last 30 s
+        )
     assert await shop.notes() == expected
 
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "notes"):

@@ -261,13 +261,15 @@ async def test_a_receiver_that_is_frozen_for_six_minutes_is_a_problem(shop: Shop
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(480)
 async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(shop: Shop) -> None:
     for start in range(0, 1500, 10):  # httpx's pool gets slow with many requests at once
         await shop.results(*(f"order-{number}" for number in range(start, start + 10)))
     async with shop.receiver() as process:
         # Not with `status`: one process after the other would take the CPU from the receiver.
-        await eventually(shop.failed, lambda count: count == 1500, within_s=120)
+        # Each failure takes a transaction of its own, so on a busy machine, only the progress can have a deadline.
+        for least in range(100, 1501, 100):
+            await eventually(shop.failed, lambda count, least=least: count >= least)
         (line, *_) = await process.logged(message("refused event not kept"))
         assert (line["key"][:6], line["handler"]) == ("order-", "text.normalize")
         found = await eventually(shop.status, lambda found: found["failing"] == 1500)
