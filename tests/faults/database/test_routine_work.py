@@ -58,7 +58,6 @@ async def assert_undisturbed(process, variables):
 @pytest.mark.parametrize(
     "kinds", [pytest.param(REBUILDS, id="rebuilds"), pytest.param(OTHERS, id="others", marks=pytest.mark.long)]
 )
-@pytest.mark.long
 async def test_statements_of_an_administrator(receiver, variables, results, api, kinds):
     dsn, variables = receiver.dsns.admin, variables | HANDLER
     await receiver.sql(business.TABLE)
