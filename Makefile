@@ -59,11 +59,15 @@ lint: $(installed) ## Check style, types and imports between packages
 
 .PHONY: test
 test: $(installed) ## Run the tests on a real MySQL, four files at a time
-	@pytest $(parallel) -m 'not long'
+	@pytest $(parallel) -m 'not medium and not long'
+
+.PHONY: test-medium
+test-medium: $(installed) ## Run the slower tests that guard a promise; needs redis-server and mysqldump
+	@pytest $(parallel) -m medium
 
 .PHONY: test-long
-test-long: $(installed) ## Run the tests that take too long for `make test`
-	@pytest $(parallel) -m long
+test-long: $(installed) ## Run the tests that take too long for `.ci/run`
+	@pytest $(parallel) -m 'long and not medium'
 
 .PHONY: test-embedded
 test-embedded: $(installed) ## Run the platform's tests on the tables of an embedded Orbit
@@ -74,7 +78,7 @@ test-all: export CI = true
 test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
 	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
 	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
-	@for target in lint test test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
+	@for target in lint test test-medium test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
 	  $(MAKE) $$target || exit; \
 	done
 
@@ -226,7 +230,7 @@ BESIDE ?=
 HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(BESIDE),,flows separate-flows))
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes BESIDE=63de22ce
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes BESIDE=f4855225
 	@for handler in $(HANDLER); do \
 	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler \
 	    $(if $(BESIDE),--beside $(BESIDE)) || exit; \
