@@ -26,11 +26,7 @@ ROWS = [
     Source("steady", "beside Celery on Redis at 20/s", "p50 ms to start", "Redis"),
     Source("steady", "beside django-tasks-db at 20/s", "CPU ms", "django-tasks-db"),
     Source("application", "beside Celery on Redis", "tasks/s", "Redis"),
-    Source("application", "beside django-tasks-db", "tasks/s", "django-tasks-db"),
-    Source("roundtrip", "idle, 50 ms between orders, child processes", "p50 ms", "procrastinate"),
-    Source("worker", "concurrency 8", "tasks/s", "procrastinate"),
     Source("handler", "text", "events/s", "SQLAlchemy"),
-    Source("django_handler", "ORM", "events/s", "Django"),
 ]
 """In the order of the table."""
 
