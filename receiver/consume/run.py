@@ -168,6 +168,7 @@ async def consume(
             recovery.replay_missing if settings.repairs else None,
             recovery.before_check,
             embedded=settings.embedded,
+            on_complete=fence.note_complete,
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(

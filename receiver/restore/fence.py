@@ -15,6 +15,7 @@ With an embedded Orbit, nothing pauses. The process ends instead, and the node o
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -187,6 +188,18 @@ class Fence:
                 self._memory = Memory(now)
         if self._pauses and self.went_back:
             raise Refusal(_RESTORED)
+
+    def note_complete(self) -> None:
+        """Learn that the loss check has found every acknowledged event."""
+        if self._memory is not None:
+            self._memory.note_complete(time.monotonic())
+
+    async def check_loss(self, lanes: LanePool) -> None:
+        """Advance the fence before an automatic replay. With a handler, raise Refusal if the loss means a restore."""
+        await self.advance(lanes)  # first, because only a write is sure to notice a failover
+        if self._pauses and (memory := self._memory) is not None:
+            memory.note_loss(await lanes.read(self._resumed, budget_s=CALL_S))
+            await self.advance(lanes)
 
     async def follow_storing(self, lanes: LanePool) -> Never:
         """Advance the fence soon after events were stored.

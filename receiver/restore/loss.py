@@ -65,6 +65,8 @@ class LossCheck:
         self.gone = Gone(client, lanes, scope, subscription_id)
         self.went_back = False
         """Whether the last call of `missing` found that the stored checkpoint had moved back, as after a restore."""
+        self.found_all = False
+        """Whether the last call of `missing` has compared up to the last page, and has found nothing missing."""
         self._after = 0
 
     async def missing(self, *, advance: bool = False) -> list[str]:
@@ -108,6 +110,7 @@ class LossCheck:
                 page = msgspec.structs.replace(page, event_ids=[one for one in page.event_ids if one not in unwanted])
                 missing, checked = await self._compare(checked, page, save=save)
             if missing or page.next is msgspec.UNSET or (advance and page.recent):
+                self.found_all = not missing and page.next is msgspec.UNSET
                 return missing
             place = page.next
 

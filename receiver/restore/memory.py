@@ -1,14 +1,18 @@
 """What one process knows of the fence: whether a restore has begun, and whether a person has said that it is over.
 
-No clock decides anything here, and there is no I/O. `raised_at` is only compared with other values of its own row.
+There is no I/O here. `raised_at` is only compared with other values of its own row, never with a clock.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Final
 
 import msgspec
+
+LATE_ACKS_S: Final = 60.0
+"""Events that a failover has lost can still be acknowledged while their lease lasts. This is twice that time."""
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -35,6 +39,10 @@ class Memory:
     """Whether the server has refused the account since `seen`, as one that has come back empty does."""
     paused_at: datetime | None = None
     """The fence's time when its row last said `paused`."""
+    complete: Reading | None = None
+    """What `seen` was when the loss check last found every acknowledged event."""
+    failover_until: float | None = None
+    """Until this monotonic time, a loss may still come from the last failover or restart."""
 
     def note(self, before: Reading, now: Reading | None) -> None:
         """Take in a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
@@ -50,6 +58,28 @@ class Memory:
             self.restoring = True
         elif not self.restoring and (now.server_run != self.seen.server_run or now.raised_at >= self.seen.raised_at):
             self.seen, self.shut_out = now, False
+
+    def note_complete(self, now_s: float) -> None:
+        """Record that the database has every acknowledged event. `now_s` is a monotonic time."""
+        if self.complete is not None and self.complete.server_run != self.seen.server_run:
+            self.failover_until = now_s + LATE_ACKS_S
+        elif self.failover_until is not None and now_s >= self.failover_until:
+            self.failover_until = None
+        self.complete = self.seen
+
+    def note_loss(self, resumed: Reading | None) -> None:
+        """Record that acknowledged events are missing. `resumed` is the reading that the last start or replay left.
+
+        A running server loses no committed rows by itself, so somebody is replacing its tables. The fence does not show
+        this if the dump lacks it, or was taken after its last raise.
+        """
+        complete = self.complete
+        if complete is None or complete.server_run != self.seen.server_run or self.failover_until is not None:
+            return
+        is_declared_over = (
+            resumed is not None and resumed.server_run == complete.server_run and resumed.number > complete.number
+        )
+        self.restoring |= not is_declared_over
 
     def is_over(self, now: Reading, resumed: Reading | None) -> bool:
         """Return whether a start or a replay has followed the restore. `resumed` is the reading that the last one left.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +13,7 @@ from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import check_binding
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
@@ -43,12 +44,9 @@ class Recovery:
 
         An idle receiver would not notice this otherwise, because it runs no transaction that stores events.
         """
-        try:
+        with self._pausing_on_refusal():
             await self.fence.advance(self.lanes)
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_S)
-        except Refusal as refusal:
-            self.health.failed(refusal)
-            raise
 
     async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
         """Replay all events that were acknowledged and are not stored, unless a restore is still running.
@@ -57,11 +55,12 @@ class Recovery:
         """
         if self.settings.handler is None:  # only a handler can depend on getting the older results first
             take_deliveries()
+        with self._pausing_on_refusal():
+            await self.fence.check_loss(self.lanes)
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
-        await self.fence.advance(self.lanes)
         if self.fence.went_back:
-            # With a handler, `advance` would have raised. Without one, only the inbox and the views matter, and the
+            # With a handler, `check_loss` has raised. Without one, only the inbox and the views matter, and the
             # restore counts as over when they agree.
             if not await self.consistent():
                 todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
@@ -70,3 +69,11 @@ class Recovery:
             await self.fence.resume(self.lanes)
         async with replaying(self.client, self.settings, self.admission) as replay:
             await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
+
+    @contextmanager
+    def _pausing_on_refusal(self) -> Iterator[None]:
+        try:
+            yield
+        except Refusal as refusal:
+            self.health.failed(refusal)
+            raise

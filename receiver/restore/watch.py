@@ -33,7 +33,7 @@ class LossWatch:
 
     `before` runs at the start of each round, and can end the round with an exception. At least `missing` acknowledged
     events that Orbit still has are not stored; it is None before the first check. At least `gone` events are lost for
-    good, because Orbit has removed them.
+    good, because Orbit has removed them. `on_complete` is called whenever a check has found every event.
     """
 
     def __init__(
@@ -44,7 +44,9 @@ class LossWatch:
         before: Callable[[], Awaitable[object]] | None = None,
         *,
         embedded: bool = False,
+        on_complete: Callable[[], object] = lambda: None,
     ) -> None:
+        self._on_complete = on_complete
         self._embedded = embedded
         self._before = before
         self._check = check
@@ -106,6 +108,8 @@ class LossWatch:
 
     async def _compare(self) -> None:
         missing = await self._check.missing(advance=True)
+        if self._check.found_all:
+            self._on_complete()
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.gone or self._check.went_back:
             gone = len(await self._check.gone.note(missing))

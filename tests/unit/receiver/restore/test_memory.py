@@ -79,3 +79,27 @@ def test_a_lifted_pause_ends_it_also_after_a_restart():
 )
 def test_only_a_replay_that_follows_the_dump_ends_it_however_low_the_fence_is(now, resumed, over):
     assert after(None).is_over(now, resumed) is over
+
+
+@pytest.mark.parametrize(
+    ("steps", "resumed", "is_restore"),
+    [
+        pytest.param([0], SEEN, True, id="on a server that had everything"),
+        pytest.param([0], None, True, id="while receiver_state is empty"),
+        pytest.param([], SEEN, False, id="from before the start"),
+        pytest.param([0], reading(11, number=101), False, id="somebody is already replaying"),
+        pytest.param([0, "failover"], SEEN, False, id="by a failover"),
+        pytest.param([0, "failover", 10, 20], SEEN, False, id="acknowledged just after a failover"),
+        pytest.param([0, "failover", 10, 600], SEEN, True, id="long after a failover"),
+    ],
+)
+def test_a_loss_that_nothing_else_explains_is_a_restore(steps, resumed, is_restore):
+    """A number among the steps is the time of a loss check that has found every event."""
+    memory = after()
+    for step in steps:
+        if step == "failover":
+            memory.note(memory.seen, reading(10, run="second"))
+        else:
+            memory.note_complete(step)
+    memory.note_loss(resumed)
+    assert memory.restoring is is_restore

@@ -1,0 +1,99 @@
+"""An idle receiver with RECEIVER_AUTO_REPLAY=1 replays nothing while a dump without table locks is being loaded."""
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from receiver import Receiver
+from receiver.restore import fence, watch
+from receiver.restore.recovery import Recovery
+from tests.faults.database.test_fence import client
+from tests.support.database import admin
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.restoring import credit_wallet, problems
+
+OPTIONS = ("--single-transaction", "--no-tablespaces", "--compact", "--add-drop-table", "--skip-add-locks")
+
+
+class Rounds:
+    """Lets the loss check, and with it the fence, run only when the test says so."""
+
+    def __init__(self, monkeypatch):
+        self._waiting = asyncio.Queue()
+        before_check = Recovery.before_check
+
+        async def gated(recovery):
+            turn = asyncio.get_running_loop().create_future()
+            self._waiting.put_nowait(turn)
+            await turn
+            await before_check(recovery)
+
+        monkeypatch.setattr(Recovery, "before_check", gated)
+        monkeypatch.setattr(watch, "EVERY_S", 0)
+        monkeypatch.setattr(watch, "START_S", 0)
+        monkeypatch.setattr(fence, "AFTER_STORING_S", 3600)
+
+    async def run_one(self):
+        async with asyncio.timeout(60):
+            while (turn := await self._waiting.get()).cancelled():  # its receiver has stopped
+                pass
+            turn.set_result(None)
+            self._waiting.put_nowait(await self._waiting.get())  # a round is over when the next one waits
+
+
+@pytest.fixture
+async def load_under_receiver(receiver, variables, results, monkeypatch):
+    dsn, rounds, tasks = receiver.dsns.admin, Rounds(monkeypatch), []
+    variables = variables | {"RECEIVER_AUTO_REPLAY": "1"}
+    for statement in ("CREATE TABLE wallets (credits INT NOT NULL)", "INSERT INTO wallets VALUES (0)"):
+        await admin.sql(dsn, statement)
+
+    async def load(statements):
+        await asyncio.to_thread(client, "mysql", dsn, given=b"".join(statements))
+
+    async def run(first_look, fence_is):
+        """Let the receiver first look after so many statements, or with 0 just before the handler's table is loaded.
+
+        Return the number of statements in the dump.
+        """
+        without = [f"--ignore-table={dsn.database}.0_receiver_fence"] if fence_is == "not dumped" else []
+        async with Receiver(credit_wallet, variables=variables):
+            await rounds.run_one()
+            tasks.extend(await results(1))
+            text = await asyncio.to_thread(client, "mysqldump", dsn, *OPTIONS, *without)
+            statements = [part + b";\n" for part in text.split(b";\n")[:-1] if b"`" in part]  # all but the SETs
+            tasks.extend(await results(2))
+            if fence_is == "raised":
+                await rounds.run_one()
+            before_wallets = len(statements) - 3
+            assert b"DROP TABLE IF EXISTS `wallets`" in statements[before_wallets]
+
+            loaded = 0
+            for look in (first_look or before_wallets, max(first_look, before_wallets), len(statements)):
+                await load(statements[loaded:look])
+                loaded = look
+                await rounds.run_one()
+            assert len(await receiver.inbox()) == len(tasks) - 2, f"replayed, with a first look after {first_look}"
+            await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+
+        async with Receiver(credit_wallet, variables=variables):  # a start says that the load is over
+            await rounds.run_one()
+        assert await admin.sql(dsn, "SELECT credits FROM wallets") == [(len(tasks),)]
+        return len(statements)
+
+    return run
+
+
+@pytest.mark.medium
+async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_under_receiver):
+    await load_under_receiver(0, "as in the dump")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("fence_is", ["as in the dump", "raised", "not dumped"])
+async def test_it_pauses_after_whichever_statement_it_first_looks(load_under_receiver, fence_is):
+    for first_look in count(1):
+        if await load_under_receiver(first_look, fence_is) == first_look:
+            break
