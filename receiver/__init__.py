@@ -23,7 +23,8 @@ handler/            the user's function, and the SQLAlchemy objects that it gets
 inbox/              the schema, the one transaction over the inbox and the views, and the queue in front of it
 
 Each imports only what stands below it.
-It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. In `orbit`, only the launcher loads it.
+It uses `orbit.sdk` and `orbit.mysql`. Only `django/dashboard/embedded.py` imports the platform, so that Django's admin
+can call an embedded Orbit in its own process. In `orbit`, only the launcher loads the receiver.
 """
 
 from typing import TYPE_CHECKING

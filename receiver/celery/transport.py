@@ -24,7 +24,7 @@ _MAILBOX: Final = ".pidbox"
 """How kombu ends the names of remote control's exchanges and queues."""
 
 _CONSUMING: Final = (
-    "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on Orbit's page"
+    "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on the dashboard"
     " instead of through events, and use a result backend other than rpc://"
 )
 _BROADCAST: Final = "the outbox cannot send a task to all workers: use a remote control command of your own"
@@ -50,7 +50,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         if exchange == celery.conf.event_exchange:
             # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
             warnings.warn(
-                "the outbox drops Celery's events; use Orbit's page and metrics", RuntimeWarning, stacklevel=1
+                "the outbox drops Celery's events; use the dashboard and metrics", RuntimeWarning, stacklevel=1
             )
         elif is_broadcast and exchange.endswith(_MAILBOX):
             from receiver.celery.control import client  # most senders never need it

@@ -243,7 +243,7 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
     conf = celery.conf
     for name in ("worker_send_task_events", "task_send_sent_event"):
         if conf[name]:
-            yield name, "use Orbit's page and metrics"
+            yield name, "use the dashboard and metrics"
     if not forks and ("gevent" in pool or "eventlet" in pool):
         yield "worker_pool", "tasks run in threads instead"
     timed = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
