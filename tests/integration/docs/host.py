@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -121,6 +122,11 @@ class Host:
                 case _:
                     raise AssertionError(f"this test cannot do: systemctl {line}")
         return done.stdout
+
+    def kill(self, unit: str) -> None:
+        """End a running unit with SIGKILL. It is not restarted."""
+        self._units[unit].kill()
+        assert self._units[unit].wait(90) == -signal.SIGKILL
 
     def _spawn(self, command: list[str], variables: dict[str, str]) -> subprocess.Popen[bytes]:
         process = self._stack.enter_context(subprocess.Popen(command, env=variables, cwd="/", stdin=subprocess.DEVNULL))
