@@ -90,6 +90,15 @@ class Environment:
         return value
 
 
+def unless_blank(variables: Mapping[str, str], name: str) -> str:
+    """Return a variable's text, or an empty one if it only has white space, so that it overrides no other source.
+
+    A template with a missing value leaves such a variable, and so does `NAME=` in a file with the line ends of Windows.
+    """
+    text = variables.get(name, "")
+    return text if text.strip() else ""
+
+
 def clean(source: str, text: str) -> str:
     """Remove surrounding empty lines. Raises SettingsError for characters that got into the text by mistake.
 

@@ -31,6 +31,7 @@ from receiver.app.task import Task
 from receiver.encryption.keys import configured_keys
 from receiver.flows.end import carried_by, has_end, without_end
 from receiver.handler.router import OTHERS, NoRoute, Router
+from receiver.handler.secrecy import note_decrypted
 from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
@@ -289,6 +290,8 @@ class App(Router, WorkerRunner):
         return None if is_continued else self.own_function_for(event)
 
     def _shown(self, event: Event) -> Event:
+        if has_end(event) and carried_by(event).encrypted is not None:
+            note_decrypted()
         return without_end(event)
 
     def _concluder(self) -> Conclude:

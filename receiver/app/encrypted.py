@@ -28,8 +28,9 @@ from orbit.sdk.submission import json_of
 from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.encryption.cipher import Damaged, decrypt, digests_of, encrypt, key_id_of
-from receiver.encryption.keys import configured_keys
+from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.end import End, result_with
+from receiver.handler.secrecy import Secrecy, within
 from receiver.outbox.keys import DIGEST_LABEL
 from receiver.outbox.replayed import arguments_in
 
@@ -66,13 +67,12 @@ class KeyedHandlers:
     def add_missing(self) -> None:
         """Raises SettingsError."""
         try:
-            for key in configured_keys():
+            for key in read_keys():
                 for add_handler in self._adders[self._added[key.id] :]:
                     add_handler(key.id)
                     self._added[key.id] += 1
         except InvalidConfiguration as error:
-            name, _, reason = str(error).partition(": ")
-            raise SettingsError(name, reason) from None
+            raise SettingsError(KEYS_SETTING, f"cannot be used: {error}") from None
 
 
 def submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
@@ -129,13 +129,13 @@ def decrypting(handler: RegisteredHandler) -> RegisteredHandler:
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
         plain = read(handler, bytes(payload), context.labels)
-        with encrypting_failures(context.task_id):
+        with within(Secrecy(is_encrypted=True)), encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else result_for(value, context.task_id)
 
     async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
-        with encrypting_failures(context.task_id):
+        with within(Secrecy(is_encrypted=True)), encrypting_failures(context.task_id):
             while is_pending(rest):
                 rest = await rest
         return result_for(rest, context.task_id)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.limits import Limits
 from orbit.runtime.task_logs import enter_task
@@ -20,6 +21,7 @@ from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import encrypted
 from receiver.handler.function import Function
+from receiver.handler.secrecy import note_decrypted
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -165,6 +167,8 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Fu
     @wraps(body)
     def call(tx: object, event: Event) -> object:
         enter_task(event.task_id, event.handler, event.labels)
+        if key_id_in(typed.capability.handler_version) is not None:
+            note_decrypted()
         bound = signature.bind_partial()
         payload = encrypted.plain_payload(typed.capability.handler_version, payload_in(event))
         bound.arguments.update({name: typed.read(payload, event.labels) for name in names})

@@ -19,10 +19,12 @@ from receiver.app.signatures import check_payload, handler_of, marking_none, res
 from receiver.encryption.keys import configured_keys, is_wanted
 from receiver.flows.end import without_end
 from receiver.handler.router import STATES
+from receiver.handler.secrecy import has_decrypted
 from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.progress import parameters, result_of
+from receiver.outbox.replayed import DJANGO_TASK
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
@@ -201,14 +203,23 @@ class Task(Generic[T, R, F]):
             payload = None
         check_payload(self.name, self._typed, payload)
         self._check_exactly_once(options)
+        is_encrypted = is_wanted(self.name, self._encrypted) or self._inherits_encryption(key)
         key = key_for(self.name) if key is None else key
         typed = self._typed
-        if is_wanted(self.name, self._encrypted):
+        if is_encrypted:
             payload, options = encrypted.submission(self.name, payload, str(plain(key)), options)
             typed = encrypted.for_key(typed, configured_keys()[0].id)
         if self.exactly_once:
             exactly_once.check_fits(self.name, exactly_once.versions_of(typed), payload)
         return payload, key, options
+
+    def _inherits_encryption(self, key: str | None) -> bool:
+        """Whether a submission is encrypted because its sender is.
+
+        A key that the application has chosen can also come from a plain sender, and the outbox would refuse the second
+        of the two as a different task. The keys of `django.tasks` are our own.
+        """
+        return self._encrypted is None and (key is None or self.name == DJANGO_TASK) and has_decrypted()
 
     def _result_readers(self) -> list[Decoder]:
         """All versions of a name share their result functions."""

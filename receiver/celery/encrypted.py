@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from kombu.utils import json
@@ -22,6 +21,7 @@ from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
 from receiver.encryption.messages import ciphertext_in
 from receiver.handler.current import CURRENT
+from receiver.handler.secrecy import SECRECY, Secrecy, within
 
 if TYPE_CHECKING:
     from receiver.celery.messages import Message
@@ -34,42 +34,43 @@ _READABLE_OF_END: Final = ("state", "code", "chord")
 _READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
 """An application can build the name in `shadow` from the arguments."""
 
+_ENTRY: Final = "periodic_task_name"
+"""django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
-@dataclass(slots=True, eq=False)
-class _Run:
-    is_encrypted: bool
-
-
-_RUN: Final[ContextVar[_Run | None]] = ContextVar("receiver_celery_encrypted", default=None)
-_RUNS_OF_PROCESS: Final[set[_Run]] = set()
+_RUN: Final[ContextVar[Secrecy | None]] = ContextVar("receiver_celery_encrypted", default=None)
+_RUNS_OF_PROCESS: Final[set[Secrecy]] = set()
 
 
 @contextmanager
 def running(message: Message) -> Iterator[None]:
     """While an encrypted message runs, encrypt all that it stores and sends."""
-    run = _Run(ENCRYPTED in message)
+    # An `exactly_once` body shares the state of its call, whose hooks run after this block.
+    of_call = SECRECY.get() if CURRENT.get() is not None else None
+    run = of_call or Secrecy()
+    run.is_encrypted |= ENCRYPTED in message
     token = _RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
     try:
-        yield
+        with within(run):
+            yield
     finally:
         _RUNS_OF_PROCESS.discard(run)
         _RUN.reset(token)
 
 
 def is_running() -> bool:
-    """Whether an encrypted task runs here.
+    """Whether an encrypted task runs here, or a result function or a hook on its behalf.
 
     A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
     """
-    if (run := _RUN.get()) is not None:
+    if (run := SECRECY.get()) is not None:
         return run.is_encrypted
     return CURRENT.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
 
 
 def note_decrypted() -> None:
     """Treat the running task as encrypted, because it has read an encrypted value, as the task of a chord does."""
-    if (run := _RUN.get()) is not None:
+    if (run := SECRECY.get()) is not None:
         run.is_encrypted = True
 
 
@@ -81,8 +82,19 @@ def is_state_encrypted() -> bool:
 def as_defined(celery: Any, message: Message) -> Message:
     """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
     name = message["headers"]["task"]
-    is_meant = ENCRYPTED not in message and getattr(celery.tasks.get(name), ENCRYPTED, None) is True
+    is_meant = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
     return message | {ENCRYPTED: True} if is_meant and configured_keys() else message
+
+
+def as_scheduled(celery: Any, message: Message) -> Message:
+    """Mark a new message if its entry in `beat_schedule` has the option. django-celery-beat has no column for it."""
+    name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
+    entry = (celery.conf.beat_schedule or {}).get(name) if isinstance(name, str) else None
+    return message | {ENCRYPTED: True} if _is_encrypted_entry(entry) else message
+
+
+def _is_encrypted_entry(entry: object) -> bool:
+    return isinstance(entry, Mapping) and (entry.get("options") or {}).get(ENCRYPTED) is True
 
 
 def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
@@ -97,7 +109,12 @@ def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], obj
 
 def has_tasks(celery: Any) -> bool:
     """Whether an application defines an encrypted task. Raises InvalidConfiguration."""
-    return encrypts_all() or any(getattr(one, ENCRYPTED, None) is True for one in celery.tasks.values())
+    return encrypts_all() or any(option_of(task) is True for task in celery.tasks.values())
+
+
+def has_entries(celery: Any) -> bool:
+    """Whether an entry of `beat_schedule` has the option."""
+    return any(map(_is_encrypted_entry, celery.conf.beat_schedule.values()))
 
 
 def is_in_use(celery: Any) -> bool:
@@ -105,8 +122,27 @@ def is_in_use(celery: Any) -> bool:
     return has_tasks(celery) or bool(configured_keys())
 
 
+def option_of(task: object) -> object:
+    """Return a task's attribute `encrypted`, or None if it has none that can be read."""
+    try:
+        return getattr(task, ENCRYPTED, None)
+    except Exception:  # noqa: BLE001 - the application's own property may only work while its task runs
+        return None
+
+
 def _has_option(celery: Any, name: str, of_call: object) -> bool:
-    return is_wanted(name, getattr(celery.tasks.get(name), ENCRYPTED, None) if of_call is None else of_call)
+    given = (of_call, option_of(celery.tasks.get(name)))
+    return is_wanted(name, next(filter(_is_meant_for_us, given), None))
+
+
+def _is_meant_for_us(value: object) -> bool:
+    """Celery lets tasks and calls have any option, so an application may have used the name before we took it.
+
+    Once it has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
+    """
+    if value is None or callable(value):
+        return False
+    return isinstance(value, bool) or bool(configured_keys())
 
 
 def _calls_in(value: object) -> Iterator[tuple[str, object]]:

@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
 from orbit.runtime import advice
-from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
@@ -103,7 +103,7 @@ def from_running_django(
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
         and name not in _NO_VARIABLES
-        and not variables.get(name)
+        and not unless_blank(variables, name)
         and (value := getattr(settings, name)) is not None
     }
     if needs_handler and VARIABLE in found and not found[VARIABLE].strip():

@@ -14,7 +14,7 @@ from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.advice import as_typed
-from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.errors import InvalidConfiguration
 
 if TYPE_CHECKING:
@@ -58,7 +58,15 @@ class Key:
 
 def configured_keys() -> tuple[Key, ...]:
     """Return the keys of this process. The first one encrypts. Raises InvalidConfiguration."""
-    in_environment = tuple(os.environ.get(name, "") for name in KEYS_VARIABLES)
+    try:
+        return read_keys()
+    except SettingsError as error:
+        raise InvalidConfiguration(str(error)) from None
+
+
+def read_keys() -> tuple[Key, ...]:
+    """Like `configured_keys`, for a command. Raises SettingsError."""
+    in_environment = tuple(unless_blank(os.environ, name) for name in KEYS_VARIABLES)
     if any(in_environment):
         return _from_environment(in_environment)
     if path := _from_django(KEYS_VARIABLES[1]):
@@ -67,13 +75,13 @@ def configured_keys() -> tuple[Key, ...]:
     if isinstance(given, str | bytes):
         return _parse(tuple(_as_text(given).split(",")))
     if not isinstance(given, list | tuple):
-        raise InvalidConfiguration(f"{KEYS_SETTING}: must be a list of keys, not {type(given).__name__}")
+        raise SettingsError(KEYS_SETTING, f"must be a list of keys, not {type(given).__name__}")
     return _parse(tuple(map(_as_text, given)))
 
 
 def encrypts_all() -> bool:
     """Whether the tasks without the option are encrypted too. Raises InvalidConfiguration."""
-    given = os.environ.get(ALL_SETTING) or _from_django(ALL_SETTING) or ""
+    given = unless_blank(os.environ, ALL_SETTING) or _from_django(ALL_SETTING) or ""
     if (flag := _FLAGS.get(str(given).strip().lower())) is None:
         raise InvalidConfiguration(f"{ALL_SETTING}: must be True or False, or in the environment 1 or 0")
     return flag
@@ -91,10 +99,7 @@ def is_wanted(name: str, option: object) -> bool:
 @lru_cache(maxsize=4)
 def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
     """A file is read only once, because a worker tells Orbit only at its start which keys it has."""
-    try:
-        text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
-    except SettingsError as error:
-        raise InvalidConfiguration(str(error)) from None
+    text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
     return _parse(tuple(text.split(",")) if text else ())
 
 
@@ -114,7 +119,7 @@ def _parse(texts: tuple[str, ...]) -> tuple[Key, ...]:
     for number, text in enumerate(map(str.strip, texts), start=1):
         if not _KEY.fullmatch(text):
             problem = f"key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
-            raise InvalidConfiguration(as_typed(f"{KEYS_SETTING}: {problem}"))
+            raise SettingsError(KEYS_SETTING, as_typed(problem))
         key = Key(urlsafe_b64decode(text.rstrip("=") + "="))
         keys.setdefault(key.id, key)
     return tuple(keys.values())

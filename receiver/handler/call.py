@@ -42,6 +42,7 @@ from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.handler.router import NoRoute, Router, concluder_of, line_of_router, route, shown_to
+from receiver.handler.secrecy import SECRECY, Secrecy, within
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outbox_errors import outbox_advice
@@ -125,9 +126,11 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
+        secrecy = Secrecy()
         if isinstance(self._target, Router):
             try:
-                events = shown_to(self._target, events)
+                with within(secrecy):
+                    events = shown_to(self._target, events)
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _failed(function, events[0], error) from None
         watch()
@@ -135,6 +138,7 @@ class Handler:
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
+            call.context.run(SECRECY.set, secrecy)
             call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
             raised, caught = await _in_own_task(call, function, events, waiting)

@@ -19,6 +19,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_key
 from orbit.protocol.limits import Limits
+from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
@@ -139,6 +140,6 @@ def queue_for(given: str | None, configured: str | None) -> str:
         return typed_id(str(given), "queue_id")
     if (call := CURRENT.get()) is not None:
         return call.event.queue_id
-    if configured := os.environ.get(QUEUE_VARIABLE) or configured:
+    if configured := unless_blank(os.environ, QUEUE_VARIABLE) or configured:
         return typed_id(str(configured), QUEUE_VARIABLE)
     return NO_QUEUE

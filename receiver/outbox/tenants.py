@@ -12,7 +12,7 @@ from functools import lru_cache
 from logging import getLogger
 from typing import Final
 
-from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.settings import Environment, SettingsError, unless_blank
 
 VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
 
@@ -30,7 +30,7 @@ def is_shared(setting: object = None) -> bool | None:
 
     The environment variable overrides the `setting` of Django.
     """
-    given = Environment(os.environ).optional(VARIABLE) or setting
+    given = Environment(os.environ).optional(VARIABLE) if unless_blank(os.environ, VARIABLE) else setting
     if given is None:
         return None
     if given not in (False, True, "0", "1"):

@@ -46,7 +46,7 @@ def committing(scheduler: Any) -> type[Committing]:
 
 def require_key(celery: Any) -> None:
     """Raise InvalidConfiguration if this worker would leave out the runs of encrypted tasks while it is in charge."""
-    if encrypted.has_tasks(celery) and not configured_keys():
+    if (encrypted.has_tasks(celery) or encrypted.has_entries(celery)) and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from kombu.exceptions import OperationalError
 
+from orbit.runtime.settings import unless_blank
 from receiver.celery import alone
 from receiver.django.installed import receiver_name
 from receiver.inbox.beat import LEASE_NAME, lease_of
@@ -34,7 +35,7 @@ def warn_of_workers() -> None:
     if _OF_WORKER in sys.modules or time.monotonic() < _next_look_at:
         return
     _next_look_at = time.monotonic() + LOOK_S
-    wanted = {"consumer_name": os.environ.get("RECEIVER_NAME") or receiver_name(), "name": LEASE_NAME}
+    wanted = {"consumer_name": unless_blank(os.environ, "RECEIVER_NAME") or receiver_name(), "name": LEASE_NAME}
     with suppress(OperationalError):  # a sender's account need not read this table
         for lease in (lease_of(*row) for row in alone.fetch(_LEASES, wanted)):
             if lease.is_held:

@@ -16,7 +16,7 @@ from kombu.utils import json
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
-from orbit.runtime.settings import Environment
+from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control import table
 from receiver.celery.control.refused import NotOffered
 from receiver.django.installed import alias, django_settings, is_configured
@@ -100,7 +100,7 @@ def _dsn_of_django() -> DSN:
 
     database = connections.settings[alias()]
     variables = {
-        name: str(os.environ.get(name) or getattr(django_settings(), name, None) or "")
+        name: str(unless_blank(os.environ, name) or getattr(django_settings(), name, None) or "")
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
     given = Environment(variables).optional_secret(DSN_VARIABLE)

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from celery import Celery, chord
 from sqlalchemy import create_engine
+from sqlalchemy.event import listen
 
 from orbit.sdk import WorkerFailure
 from receiver.celery import app_of, on_success
@@ -135,6 +136,44 @@ def denied(tx, event):
 @app.task("secrets.app.store", encrypted=ENCRYPTED, exactly_once=True)
 def store(password: str, tx):
     note(tx, "store", password)
+
+
+@app.task("secrets.app.repeat")
+def repeat(value: str) -> str:
+    return value
+
+
+def pass_on(password, tx):
+    """Send four tasks that lack the option: in the transaction, beside it, and after its COMMIT."""
+    echo.delay(password)
+    echo.apply_async([password], transactional=False)
+    tx.execute(repeat.statement(password))
+    listen(tx.session, "after_commit", lambda _: echo.delay(password))
+
+
+celery_body = task(exactly_once=True, typing=False, encrypted=ENCRYPTED)(pass_on)
+app_body = app.task("secrets.app.pass_on", exactly_once=True, encrypted=ENCRYPTED)(pass_on)
+
+
+@task(encrypted=ENCRYPTED)
+def celery_value(password):
+    return password
+
+
+@app.task("secrets.app.value", encrypted=ENCRYPTED)
+def app_value(password: str) -> str:
+    return password
+
+
+@on_success(celery_value)
+@app_value.on_success
+def pass_value_on(tx, event, result):
+    pass_on(result, tx)
+
+
+@app.task("secrets.app.send", encrypted=ENCRYPTED)
+def app_send(password: str):
+    echo.delay(password)
 
 
 def send_all(secret):

@@ -92,3 +92,14 @@ def test_a_schedule_is_encrypted_and_the_same_after_a_restart():
 def test_the_option_must_be_true_or_false():
     with pytest.raises(InvalidConfiguration, match="encrypted"):
         App().task("log-in", encrypted="no")(lambda: None)
+
+
+async def test_a_task_with_its_own_key_is_the_same_whether_or_not_an_encrypted_task_sends_it(shop):
+    app = App()
+    report = app.task("report")(lambda payload: None)
+    log_in = app.task("log-in", encrypted=True)(lambda payload: payload)
+    log_in.on_success(lambda tx, event: tx.execute(report.statement("today", key="report")))
+    await shop.commit(report.statement("today", key="report"), log_in.statement(SECRET))
+    await run_tasks(app, dsn=shop.dsn)
+    rows = await shop.sql("SELECT request FROM receiver_outbox WHERE handler = 'report'")
+    assert {'"payload":"today"' in str(row["request"]) for row in rows} == {True}

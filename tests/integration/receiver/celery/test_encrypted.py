@@ -89,3 +89,56 @@ async def test_a_changed_ciphertext_is_not_run(shop):
     await shop.sql(f"UPDATE receiver_outbox SET request = {change}")
     (event,) = await run_tasks(jobs.celery, dsn=shop.dsn, raise_errors=False)
     assert (event.state, event.error_code, await shop.notes()) == ("FAILED", "INVALID_PAYLOAD", [])
+
+
+async def passed_on(shop):
+    """Run all tasks, and return how many of those without the option have succeeded."""
+    events = []
+    while more := await run_tasks(jobs.celery, dsn=shop.dsn):
+        events += more
+    return sum(event.handler in {echo.name, jobs.repeat.name} and event.state == "SUCCEEDED" for event in events)
+
+
+@pytest.mark.parametrize("name", ["celery_body", "celery_value"])
+async def test_what_is_sent_on_behalf_of_an_encrypted_task_is_encrypted_also_after_the_commit(shop, name):
+    await to_thread(getattr(jobs, name).delay, SECRET)
+    assert await passed_on(shop) == 4
+    assert await tables_with(shop.sql, SECRET) == []
+
+
+@pytest.mark.parametrize(("name", "sent"), [("app_body", 4), ("app_value", 4), ("app_send", 1)])
+async def test_so_is_what_is_sent_on_behalf_of_an_encrypted_task_of_an_app(shop, name, sent):
+    await shop.commit(getattr(jobs, name).statement(SECRET))
+    assert await passed_on(shop) == sent
+    assert await tables_with(shop.sql, SECRET) == []
+
+
+async def test_the_function_for_a_plain_result_sends_plain_tasks_beside_an_encrypted_one(shop, monkeypatch):
+    monkeypatch.setattr(jobs.celery_value.__class__, "encrypted", None)
+    await to_thread(jobs.celery_value.apply_async, [SECRET], encrypted=True)
+    await to_thread(jobs.celery_value.delay, "public")
+    assert await passed_on(shop) == 8
+    assert len(await shop.sql("SELECT 1 FROM receiver_outbox WHERE LOCATE('public', request)")) == 5
+    assert await tables_with(shop.sql, SECRET) == []
+
+
+def own_method(self):
+    return self.request.args[0]
+
+
+@pytest.mark.parametrize(
+    ("own", "keys"), [(own_method, ""), (("password",), ""), (property(own_method), ""), (own_method, OLD_KEY)]
+)
+async def test_a_task_that_uses_the_name_of_the_option_for_something_else_runs(shop, monkeypatch, own, keys):
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", keys)
+    monkeypatch.setattr(echo.__class__, "encrypted", own, raising=False)
+    assert await outcome(shop, await to_thread((echo.s(1) | echo.s()).delay)) == 1
+
+
+async def test_a_call_may_use_that_name_too_unless_there_are_keys(shop, monkeypatch):
+    with pytest.raises(InvalidConfiguration, match="True or False"):
+        await to_thread(echo.apply_async, [1], encrypted="yes")
+    monkeypatch.delenv("RECEIVER_ENCRYPTION_KEYS")
+    like_a_signature = {"task": "backup", "options": {"encrypted": "aes"}}
+    result = await to_thread(echo.apply_async, [like_a_signature], encrypted="yes")
+    assert await outcome(shop, result) == like_a_signature
