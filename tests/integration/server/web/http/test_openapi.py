@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
+from docs.site.operations import render as operations_page
 from orbit.protocol.json.values import new_id
 from orbit.server.web.http.openapi import document, text
 from orbit.server.web.http.routes import ENDPOINTS
@@ -200,8 +201,7 @@ def test_the_document_says_what_a_submit_may_hold() -> None:
 
 
 def test_the_page_about_the_interface_lists_every_operation() -> None:
-    page = (ROOT / "docs/reference/http.md").read_text()
-    listed = re.findall(r"^\| `(\w+) (\S+)` \| (.+?) \|", page, re.MULTILINE)
+    listed = re.findall(r"^### `(\w+) (\S+)`\n\n.+\n\nPermission: (.+)\.$", operations_page(), re.MULTILINE)
 
     assert listed == [
         (

@@ -1,0 +1,1 @@
+"""Builds the manual as a website; see mkdocs.yml. Only `hooks` needs MkDocs."""

@@ -1,0 +1,38 @@
+"""The hooks that MkDocs calls. The site has the repository's layout, so that links work in both without rewriting."""
+
+from functools import partial
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+
+from docs.site import commands, names, operations, pages
+
+ROOT = Path(__file__).parents[2]
+GENERATED = {
+    "docs/reference/api.md": partial(names.render, names.RECEIVER),
+    "docs/reference/api-sdk.md": partial(names.render, names.SDK),
+    "docs/reference/cli.md": commands.render,
+    "docs/reference/http-operations.md": operations.render,
+}
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Take the navigation from the manual's index."""
+    config.nav = [*pages.navigation((ROOT / pages.INDEX).read_text("utf-8")), {"All pages": pages.INDEX}]
+
+
+def on_files(files: Files, config: MkDocsConfig) -> Files:
+    """Publish the theme and whatever the manual links to, including files outside docs/."""
+    theme = [file for file in files if file.src_dir != config.docs_dir]
+    paths = [*pages.linked_files(ROOT), "docs/site/style.css"]
+    return Files([*theme, *(File(path, str(ROOT), config.site_dir, config.use_directory_urls) for path in paths)])
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Append a generated reference to its introduction."""
+    if render := GENERATED.get(page.file.src_uri):
+        page.meta["search"] = {"boost": 0.5}  # so that hundreds of short entries do not bury the guides
+        return f"{markdown}\n\n{render()}"
+    return pages.indent_lists(markdown)
