@@ -36,6 +36,8 @@ collecting     collects what follows from a task's end, with that backend
 packing        makes such an end fit into a result
 reporting      puts it into the task's report
 chords         writes a chord as a join, and sends or fails its callback
+members        reports the outcome of a chord's member
+errbacks       sends an exactly_once errback that Celery would call inline
 unlock         lets that job appear to the application as a task of Celery
 preflight      checks the tables and the other workers before a worker with that backend starts
 worker         follows the settings of Celery's worker, and sends its signals

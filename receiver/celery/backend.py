@@ -22,12 +22,12 @@ from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
 
-from receiver.celery import alone, chords, collecting, encrypted
+from receiver.celery import alone, chords, collecting, encrypted, errbacks, failures, members
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import MESSAGE_BYTES
 from receiver.flows import results
 from receiver.flows.chords import NEVER_S
-from receiver.flows.end import Member, State
+from receiver.flows.end import State
 from receiver.flows.results import stored_id
 
 _IDS_AT_ONCE: Final = 200
@@ -41,11 +41,15 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     supports_autoexpire = True
     supports_native_join = True
     supports_result_compression = True
+    persistent = False
+    """Celery only reads this for `worker_deduplicate_successful_tasks`, which must stay off. A task is only delivered
+    again if its outcome has not committed, so skipping it would lose its state and its next steps."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_OPEN_CHORDS_MOST)
         """For each chord that is being sent, how to write its size."""
+        errbacks.intercept(self)
 
     def as_uri(self, include_password: bool = False) -> str:
         """Return the text for banners and logs."""
@@ -56,10 +60,13 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         _note_end(task_id)
         return super().mark_as_done(task_id, *arguments, **options)
 
-    def mark_as_failure(self, task_id: str, *arguments: Any, **options: Any) -> Any:
-        """See `mark_as_done`."""
-        _note_end(task_id, failed=True)
-        return super().mark_as_failure(task_id, *arguments, **options)
+    def mark_as_failure(
+        self, task_id: str, exc: object, traceback: str | None = None, request: Any = None, *more: Any, **options: Any
+    ) -> None:
+        """See `mark_as_done`. Without a request, this only stores a state, and changes nothing that follows."""
+        _note_end(task_id, failed=request is not None)
+        super().mark_as_failure(task_id, exc, traceback, request, *more, **options)
+        members.fail_unreached(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
         """See `mark_as_done`."""
@@ -75,6 +82,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         if getattr(request, "chain", None):
             only_chords = {"store_result": False, "call_errbacks": False, "state": states.REVOKED}
             super().mark_as_failure(task_id, TaskRevokedError(reason), request=request, **only_chords)
+            members.fail_unreached(self.app, request.chain)
 
     def _store_result(
         self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object
@@ -91,9 +99,16 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     def _row(self, task_id: str, result: object, state: str, traceback: str | None, request: Any) -> State:
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
-            meta["root_id"] = request.root_id  # for the callback
+            meta["root_id"] = getattr(request, "root_id", None)  # for the callback
         serialized = self.encode(meta)
-        if len(serialized) > MESSAGE_BYTES and (size := len(self.encode(result))) > MESSAGE_BYTES:
+        if len(serialized) > MESSAGE_BYTES and state in states.EXCEPTION_STATES:
+            error = self.exception_to_python(result)
+            short = {
+                "result": error and failures.short_form_of(error),
+                "traceback": failures.short_traceback(traceback),
+            }
+            serialized = self.encode(meta | short)
+        elif len(serialized) > MESSAGE_BYTES and (size := len(self.encode(result))) > MESSAGE_BYTES:
             raise EncodeError(
                 f"the value of task {task_id} has {size} bytes, but at most {MESSAGE_BYTES} are allowed; store the data"
                 " elsewhere, and return its key"
@@ -195,8 +210,8 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     def apply_chord(self, header_result_args: Sequence[Any], body: Any, **options: Any) -> None:
         """Write the chord's join, before any member is sent. With another transport, as in tests, Celery polls."""
         if self.app in celery_apps():
-            group_id, members = header_result_args[:2]
-            self._open_chords[group_id] = chords.begin(self.app, group_id, members, body)
+            group_id, header = header_result_args[:2]
+            self._open_chords[group_id] = chords.begin(self.app, group_id, header, body)
         else:
             super().apply_chord(header_result_args, body, **options)
 
@@ -214,17 +229,15 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
 
     def on_chord_part_return(self, request: Any, state: str, result: object, **_: object) -> None:
         """Collect the member's end. The callback needs its value also if the task ignores its result."""
-        if (collector := collecting.current()) is None or not (request.id and request.group):
+        if not (request.id and request.group):
             return
-        member_id = stored_id(request.id)
-        if member_id not in collector.states:
-            row = self._row(request.id, self.encode_result(result, state), state, None, request)
-            collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
-        position = getattr(request, "group_index", None)
-        secondhand = collector.secondhand or request.id != collector.celery_id
-        collector.members.append(
-            Member(stored_id(request.group), member_id, state == states.SUCCESS, position, secondhand)
-        )
+        member_id, succeeded = stored_id(request.id), state == states.SUCCESS
+        with members.collector_for(self.app, request) as collector:
+            # A failure that was marked elsewhere is already stored, and this invisible row would replace it.
+            if member_id not in collector.states and (succeeded or collector is collecting.current()):
+                row = self._row(request.id, self.encode_result(result, state), state, None, request)
+                collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
+            members.report(collector, request, succeeded=succeeded)
 
 
 def _note_end(task_id: str, *, failed: bool = False) -> None:

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signature, states
-from celery.app.task import Context
 from celery.exceptions import BackendError, ChordError
 from celery.result import ResultSet
 from celery.utils.log import get_logger
@@ -21,6 +20,7 @@ from kombu.exceptions import DecodeError, OperationalError
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.sdk.runner.handlers import WorkerFailure
 from receiver.celery import alone, encrypted, failures, first_sent, steps, unlock, values, writing
+from receiver.celery.members import fail_unreached, last_tasks_of
 from receiver.celery.messages import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.transactional import is_transactional
 from receiver.flows import chords, results
@@ -103,13 +103,13 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 
 
 def finish(celery: Any, message: Message, collector: Collector, key: str) -> None:
-    """Run a chord's task, which has this key. Under another key than its own, it is the notice of a failure."""
+    """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
     end = message["end"]
     callback = signature(values.decode(end["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE, "chord": callback}
     collector.has_ended = True
     with (
-        steps.following(request, (), lineage=key, task_id=collector.task_id),
+        steps.following(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
         first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
     ):
         work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
@@ -118,31 +118,29 @@ def finish(celery: Any, message: Message, collector: Collector, key: str) -> Non
 
 def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
     members = _members(end["chord"])
+    following = [callback, *(callback.options.get("chain") or ())]
     try:
         if key == end["key"]:
-            _send(backend, callback, [one for one, state in members if state == SUCCEEDED], end["shape"])
+            _send(backend, callback, end["chord"], [one for one, state in members if state == SUCCEEDED], end["shape"])
             collector.closed.append(end["chord"])
-        elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
-            raise _failure_of(backend, failed)
+        elif failed := [one for one, state in members if state == FAILED]:
+            raise _failure_of(backend, end["chord"], failed)
+        elif alone.fetch(chords.IS_DISCARDED, {"key": end["key"]}):  # otherwise, a repair was quicker than this notice
+            _revoke(backend, following)
     except ChordError as error:
         _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
         collector.never_sent = frozenset(steps.ids_in(callback))
         backend.chord_error_from_stack(callback, error)
-        _fail_outer_chord(backend, callback, collector, error)
+        fail_unreached(backend.app, following)
         if key == end["key"]:  # no member has failed, so nothing else would tell a person
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
 
 
-def _fail_outer_chord(backend: Backend, callback: Any, collector: Collector, error: ChordError) -> None:
-    """Count a failed callback in the chord whose member it is.
-
-    Celery only stores its state. A backend that polls finds that, but with Redis, the outer chord waits for ever.
-    """
-    for options in steps.options_in(callback):
-        if options.get("chord") and stored_id(options["task_id"]) in collector.states:
-            member = Context(id=options["task_id"], group=options.get("group_id"))
-            member.group_index = options.get("group_index")
-            backend.on_chord_part_return(member, states.FAILURE, error)
+def _revoke(backend: Backend, following: Sequence[Any]) -> None:
+    """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
+    for step in following:
+        for request in last_tasks_of(step):
+            backend.mark_as_revoked(request.id, "its chord was cancelled", request)
 
 
 def _members(chord: str) -> list[tuple[str, str]]:
@@ -158,10 +156,10 @@ def _members(chord: str) -> list[tuple[str, str]]:
     return [(member, state) for member, _, state in rows]
 
 
-def _send(backend: Backend, callback: Any, members: list[str], shape: list[Any] | None) -> None:
+def _send(backend: Backend, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
     """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
     try:
-        metas = _successes(backend, members if shape is None else list(_flat(shape)))
+        metas = _successes(backend, chord, members if shape is None else list(_flat(shape)))
         arguments = _filled(members if shape is None else shape, metas)
     except (BackendError, DecodeError) as error:
         raise ChordError(f"Join error: {error!r}") from error
@@ -176,11 +174,20 @@ def _send(backend: Backend, callback: Any, members: list[str], shape: list[Any] 
         raise ChordError(f"Callback error: {error!r}") from error
 
 
-def _successes(backend: Backend, ids: list[str]) -> dict[str, Mapping[str, Any]]:
+def _outcomes(backend: Backend, chord: str, ids: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield the members' ids and contents. If the chord lacks its own copy, as from 0.7.0, the id's state counts."""
+    missing = set(ids)
+    for part in (results.part_for(chord), results.TASK):
+        for member, content in backend.read(results.READ_ALSO_EXPIRED, sorted(missing), part=part):
+            missing.remove(member)
+            yield member, content
+
+
+def _successes(backend: Backend, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
     """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
     metas: dict[str, Mapping[str, Any]] = {}
     size = 0
-    for member, content in backend.read(results.READ_ALSO_EXPIRED, ids):
+    for member, content in _outcomes(backend, chord, ids):
         meta = backend.meta_in(content)
         if meta["status"] == states.SUCCESS:
             metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
@@ -201,9 +208,9 @@ def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[An
     return [_filled(one, metas) if isinstance(one, list) else metas[one]["result"] for one in shape]
 
 
-def _failure_of(backend: Backend, failed: list[str]) -> ChordError:
+def _failure_of(backend: Backend, chord: str, failed: list[str]) -> ChordError:
     """Return the error that Celery's own backends make of the first member that has failed."""
-    for _, content in backend.read(results.READ_ALSO_EXPIRED, failed[:1]):
+    for _, content in _outcomes(backend, chord, failed[:1]):
         meta = backend.meta_in(content)
         error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")
         error.__cause__ = meta["result"] if isinstance(meta["result"], Exception) else None

@@ -58,6 +58,7 @@ class Collector:
     is_retry: bool = False
     """While a person's retry runs, they can decide that its task has succeeded. Its failure must not undo that."""
     has_ended: bool = False
+    has_failed: bool = False
     is_over: bool = False
     """A thread that the task has started can outlive it, and what it sends has nothing to do with the end."""
     states: dict[str, State] = field(default_factory=dict)
@@ -82,12 +83,14 @@ class Collector:
         """Learn that Celery marks the end of a task, which may be another one that this task has called eagerly.
 
         The tracer sends the next steps before it stores a success, and can still fail the task then, as for its value.
-        That takes back all but a retry or a replacement, so that a task has one end.
+        That takes back all but a retry or a replacement, so that a task has one end. A hook that marks the failure
+        again takes nothing back.
         """
         if celery_id != self.celery_id:
             return
         self.has_ended = True
-        if failed:
+        if failed and not self.has_failed:
+            self.has_failed = True
             self.states.clear()
             self.members.clear()
             self.sent = [one for one in self.sent if one.is_successor]

@@ -23,6 +23,7 @@ REQUEUE_PAUSE_S: Final = 1.0
 
 _TEXT_MOST: Final = 4000
 _MESSAGE_MOST: Final = 1000
+_ARGUMENTS_MOST: Final = 20
 _OTHER_ARGUMENTS: Final = (
     "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"
 )
@@ -92,13 +93,38 @@ def _as_utf8(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
+def short_form_of(error: BaseException) -> dict[str, object]:
+    """Return an exception in the form of Celery's result backends, with a bounded size.
+
+    Its arguments are shortened one by one, because its class may need all of them.
+    """
+    args = [_short_argument(argument) for argument in ensure_serializable(error.args[:_ARGUMENTS_MOST], json.dumps)]
+    kind = type(error)
+    return {"exc_type": kind.__qualname__, "exc_module": kind.__module__, "exc_message": args}
+
+
+def _short_argument(argument: object) -> object:
+    if len(json.dumps(argument)) <= _TEXT_MOST:
+        return argument
+    return argument[:_MESSAGE_MOST] if isinstance(argument, bytes) else shortened(str(argument))
+
+
+def shortened(text: str) -> str:
+    """Return the beginning of a text, and say how much is left out."""
+    left_out = len(text) - _TEXT_MOST
+    return f"{text[:_TEXT_MOST]}... ({left_out} more characters)" if left_out > 0 else text
+
+
+def short_traceback(text: str | None) -> str | None:
+    """Return both ends of a long traceback. Its end alone may be nothing but the exception's message."""
+    if text is None or len(text) <= 2 * _TEXT_MOST:
+        return text
+    return f"{shortened(text[:-_TEXT_MOST])}\n{text[-_TEXT_MOST:]}"
+
+
 def end_of(error: Exception) -> dict[str, object]:
     """Return the `end` that announces a failure. It has the exception in the form of Celery's result backends."""
-    args = ensure_serializable(error.args, json.dumps)
-    if len(json.dumps(args)) > _TEXT_MOST:
-        args = (str(error)[:_TEXT_MOST],)
-    kind = type(error)
-    exception = {"exc_type": kind.__qualname__, "exc_module": kind.__module__, "exc_message": args}
+    exception = short_form_of(error)
     where = "".join(traceback.format_tb(error.__traceback__))[-_TEXT_MOST:]
     # As text within the text, because a task's payload may not have every string that an exception can have.
     described = json.dumps({"exception": exception, "traceback": where})

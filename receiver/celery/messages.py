@@ -130,8 +130,8 @@ def submission(celery: Any, message: Message) -> Submission:
     if has_body:
         options |= exactly_once.OPTIONS
     running = steps.RUNNING.get()
-    if running and steps.is_successor(headers, running.request):
-        message = message | {steps.LINEAGE: running.lineage}
+    if running:
+        message = message | running.inheritance_for(headers)
     step_key = running.key_of(step_id_of(message), queue) if running else None
     key = step_key or key_for(name_of(headers["task"]))
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER

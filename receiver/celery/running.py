@@ -27,7 +27,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import collecting, envelope, failures, first_sent, large, quiet, steps, values
+from receiver.celery import collecting, envelope, errbacks, failures, first_sent, large, members, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.stand_in import StandIn
 from receiver.celery.writing import holding_successors, rows_of, write
@@ -58,8 +58,6 @@ CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
 COMMITTED: Final = "committed"
 """The member of an `end` which says that the state and the next steps have committed with the body."""
 
-_REQUEUES: Final = "requeues"
-"""The member of a stored message that counts how often it was rejected and sent again."""
 _REQUEUES_AT_ONCE: Final = 10
 _NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
 """Stands for Celery's pool when the task's process is already gone."""
@@ -74,11 +72,10 @@ class Run:
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
         self._requeue = False
-        self._inherited: str | None = message.get(steps.LINEAGE)
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             own = envelope.with_defaults(message)
-            got = received(own, task.app.conf.accept_content, redelivered=redelivered or _REQUEUES in message)
+            got = received(own, task.app.conf.accept_content, redelivered=redelivered or steps.REQUEUES in message)
             self._request = symbol_by_name(task.Request)(
                 got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
             )
@@ -86,6 +83,7 @@ class Run:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
+        errbacks.intercept(task.backend)
         rename_task(task.name, self._request.id)
         self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
         self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
@@ -108,9 +106,12 @@ class Run:
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        following = partial(self._following, context.key or context.task_id, context.task_id)
+        args = errbacks.arguments_for(task, self._context, request.args)  # a deploy can have removed exactly_once
+        key = context.key or context.task_id
+        lineage = steps.lineage_of(self._message, key)
+        following = partial(self._following, key, context.task_id)
         if collecting.current() is not None:
-            steps.name_all(task.app, self._context, self._inherited or context.key or context.task_id)
+            steps.name_all(task.app, self._context, lineage.for_links)
         try:
             with (
                 following(),
@@ -118,28 +119,33 @@ class Run:
                 holding_successors(self._context) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
-                value, info, runtime, text = trace.trace_task(task, *self._arguments)
+                value, info, runtime, text = trace.trace_task(task, request.id, args, request.kwargs, self._context)
         except TimeLimitReached as error:
-            request.on_timeout(False, self._hard_s)
+            with following():  # it calls the errbacks
+                request.on_timeout(False, self._hard_s)
             exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
             raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.details_of(exceeded)) from None
         if not info:
             request.on_success((False, text, runtime))
             return value
-        request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
+        with following():
+            request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
         if info.state == states.REJECTED and self._requeue:
             with following(), self._passing_on(context.key):
-                self._send_again()
+                self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
         if info.state == states.FAILURE and value.internal and collecting.after_end() is None:
             if successors:  # they go on with the work, so a person's retry would double it
                 raise Withdrawn(RETRIED, failures.details_of(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
-        raise self._end_after(info.state, info.retval)
+        with following():
+            end = self._end_after(info.state, info.retval)
+        raise end
 
     def _following(self, key: str, task_id: str) -> AbstractContextManager[None]:
         """`key` is that of the message's own task, and `task_id` is Orbit's id of the running one."""
-        return steps.following(self._context, self._request.args, lineage=self._inherited or key, task_id=task_id)
+        lineage = steps.lineage_of(self._message, key)
+        return steps.following(self._context, self._request.args, lineage=lineage, task_id=task_id)
 
     def _passing_on(self, key: str | None = None) -> AbstractContextManager[None]:
         """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
@@ -158,11 +164,11 @@ class Run:
             self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
         return failure
 
-    def _send_again(self) -> None:
+    def _send_again(self, lineage: steps.Lineage) -> None:
         """Send a rejected message as a new task, because the attempts of one task would come to an end."""
-        count = self._message.get(_REQUEUES, 0) + 1
+        count = self._message.get(steps.REQUEUES, 0) + 1
         sent = first_sent.members_for(self._message["headers"], self._request.id)
-        again = submission(self._task.app, self._message | {_REQUEUES: count, **sent})
+        again = submission(self._task.app, self._message | {steps.REQUEUES: count, **sent, **lineage.as_members()})
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
         again = again._replace(options=again.options | {"not_before": None, "delay_s": pause_s})
         if (collector := collecting.current()) is None:
@@ -190,7 +196,7 @@ class Run:
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
                 task.before_start(*self._arguments[:3])
-                value = function(*args, **kwargs)
+                value = function(*errbacks.arguments_for(task, self._context, args), **kwargs)
                 if collecting.current() is not None:
                     self._continue_with(value)
             except Exception as error:  # noqa: BLE001 - raised below
@@ -258,7 +264,7 @@ class Run:
         """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
         if end.get(COMMITTED):
             self._context.update(callbacks=None, chain=None, chord=None)
-        steps.name_all(self._task.app, self._context, self._inherited or key)
+        steps.name_all(self._task.app, self._context, steps.lineage_of(self._message, key).for_links)
         with self._following(key, collector.task_id), self._passing_on(end.get("key")):
             self._announce(end, known={states.SUCCESS})
         if end.get(COMMITTED):
@@ -272,8 +278,10 @@ class Run:
         elif self._stores and self._stored_state() in known:
             # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
             # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
-            if collecting.current() is not None and self._context.get("chord"):
-                task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
+            if collecting.current() is not None:
+                if self._context.get("chord"):
+                    task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
+                members.fail_unreached(task.app, self._context.get("chain"))
         elif "error" in end:
             error = failures.error_in(end, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
@@ -310,7 +318,8 @@ class Run:
             signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
 
     def _stored_state(self) -> str:
-        return str(self._task.AsyncResult(self._request.id).state)
+        """Celery's cache may have a success that a hook has read, but that never committed."""
+        return str(self._task.backend.get_task_meta(self._request.id, cache=False)["status"])
 
     @property
     def _stores(self) -> bool:

@@ -2,8 +2,10 @@
 
 A task that runs twice, as after a crash with `acks_late`, publishes the next step of its chain twice. Celery's id alone
 cannot be that step's key, because an application may use an id again, and expects another run. So the key follows from
-the id and from the *lineage*: the key of the task whose message has foretold the step. A retry or a replacement takes
-over the steps of its task, and with them the lineage.
+the id and from the *lineage*: the key of the task whose message has foretold the step.
+
+A retry, or a replacement by a single task, takes over the id and the steps of its task, and with them the lineage. The
+tasks of a larger replacement each have their own, because with a shared one, their steps would look like duplicates.
 """
 
 from __future__ import annotations
@@ -14,19 +16,48 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from receiver.outbox.keys import DerivedKey, derived_key
+from receiver.outbox.keys import DerivedKey, derived_key, is_derived
 
 UNLOCK: Final = "celery.chord_unlock"
 """Celery's task that waits for a chord if the backend cannot count. Its second argument is the chord's callback."""
 
 LINEAGE: Final = "lineage"
 """The member of a stored message that has an inherited lineage."""
+_REPLACED: Final = "replaced"
+"""The member of a stored message that has `Lineage.replaced`."""
+REQUEUES: Final = "requeues"
+"""The member of a stored message that counts how often it was rejected and sent again."""
 
 NESTING: Final = "replaced_task_nesting"
 _LINKS: Final = ("callbacks", "errbacks")
 _ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
+
+
+class Lineage(NamedTuple):
+    """Where the keys of a task's steps come from.
+
+    If the task is part of a replacement, `replaced` maps the id of the replaced task to that task's lineage. The
+    replacement's last step takes over this id, and so stays one task even if the replacement was sent twice.
+    """
+
+    key: str
+    replaced: Mapping[str, str]
+    for_links: str
+    """Links without an id get one from this text. Inherited links have theirs, which a new link must not repeat."""
+
+    def as_members(self) -> dict[str, object]:
+        """Return the members with which a stored message inherits this lineage."""
+        return {LINEAGE: self.key, _REPLACED: self.replaced} if self.replaced else {LINEAGE: self.key}
+
+
+def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
+    """Return the lineage of a stored message, whose own task has this key."""
+    # Up to 0.7.0, all tasks of a replacement were stored with a lineage. The one that may inherit it has a derived key.
+    inherited = message.get(LINEAGE, key) if is_derived(key) else key
+    # A requeued message is a copy of the first, made before its links had ids.
+    return Lineage(inherited, message.get(_REPLACED, {}), for_links=inherited if REQUEUES in message else key)
 
 
 @dataclass(slots=True)
@@ -34,7 +65,7 @@ class Steps:
     """What one run of a task may publish again in another run. `task_id` is Orbit's."""
 
     request: Mapping[str, Any]
-    lineage: str
+    lineage: Lineage
     task_id: str
     foretold: frozenset[str]
     published: Counter[tuple[str, str]] = field(default_factory=Counter)
@@ -45,21 +76,29 @@ class Steps:
             # Not the lineage, because all retries of a task share that and the id.
             source = f"successor of {self.task_id}"
         elif step_id in self.foretold:
-            source = f"step of {self.lineage}"
+            source = f"step of {self.lineage.replaced.get(step_id, self.lineage.key)}"
         else:
             return None
         self.published[step_id, queue] += 1
         # Stored keys depend on this text, so it may never change.
         return derived_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
 
+    def inheritance_for(self, headers: Mapping[str, Any]) -> dict[str, object]:
+        """Return the members that a new message with these headers inherits from the running task."""
+        own_id, is_replacement = self.request["id"], _has_more(NESTING, headers, self.request)
+        if headers["id"] != own_id:
+            return {_REPLACED: {own_id: self.lineage.key}} if is_replacement and own_id else {}
+        # A task can also send itself again under its own id. That is new work, with steps of its own.
+        return self.lineage.as_members() if is_replacement or _has_more("retries", headers, self.request) else {}
+
 
 RUNNING: Final[ContextVar[Steps | None]] = ContextVar("receiver_celery_steps", default=None)
 
 
 @contextmanager
-def following(request: Mapping[str, Any], args: object, *, lineage: str, task_id: str) -> Iterator[None]:
+def following(request: Mapping[str, Any], args: object, *, lineage: Lineage, task_id: str) -> Iterator[None]:
     """Note the steps of a request while its task runs."""
-    token = RUNNING.set(Steps(request, lineage, task_id, foretell(request, args, lineage)))
+    token = RUNNING.set(Steps(request, lineage, task_id, foretell(request, args, lineage.for_links)))
     try:
         yield
     finally:
@@ -102,8 +141,11 @@ def _frozen(signature: Any, place: str) -> Any:
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
     """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
-    deeper = (headers.get(NESTING) or 0) > (request.get(NESTING) or 0)
-    return deeper or bool(headers["id"] == request["id"])
+    return _has_more(NESTING, headers, request) or bool(headers["id"] == request["id"])
+
+
+def _has_more(counter: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
+    return (headers.get(counter) or 0) > (request.get(counter) or 0)
 
 
 def ids_in(value: object) -> Iterator[str]:

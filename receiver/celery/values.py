@@ -39,7 +39,7 @@ def end_with(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bo
 
     `of_steps` names the serializers of the task and of the steps that follow it.
     """
-    of_steps = _accepted(of_steps, conf.accept_content)
+    of_steps = accepted(of_steps, conf.accept_content)
     is_needed = is_stored or is_passed_on
     try:
         common = _common_form(value, conf, of_steps if is_needed else (), is_stored=is_stored)
@@ -80,7 +80,7 @@ def _common_form(value: object, conf: Any, of_steps: Sequence[str], *, is_stored
 
 def _exact_forms(value: object, conf: Any, of_steps: Sequence[str]) -> Iterator[Form]:
     """Yield the forms that the value can have, the most faithful first."""
-    if _accepted(["pickle"], conf.accept_content):
+    if accepted(["pickle"], conf.accept_content):
         with suppress(EncodeError):
             yield form_of(value, "pickle")
     with suppress(TypeError, ValueError, RecursionError):
@@ -107,7 +107,8 @@ def _readable(conf: Any) -> set[str]:
     return readable
 
 
-def _accepted(names: Iterable[str], accept: Iterable[str]) -> list[str]:
+def accepted(names: Iterable[str], accept: Iterable[str]) -> list[str]:
+    """Return those of these serializers that a value of `accept_content` allows."""
     types = serialization.prepare_accept_content(accept)
     return [name for name in dict.fromkeys(names) if serialization.registry.name_to_type.get(name) in types]
 

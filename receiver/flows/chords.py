@@ -40,6 +40,9 @@ _ADD: Final = (
     " AS new ON DUPLICATE KEY UPDATE member_id = new.member_id"
 )
 RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
+IS_DISCARDED: Final = (
+    "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key = %(key)s AND state = 'discarded' LIMIT 1"
+)
 MEMBERS: Final = (
     "SELECT m.member_id, m.position, m.state FROM receiver_joins AS j"
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"

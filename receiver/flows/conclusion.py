@@ -181,11 +181,16 @@ def _states_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, end in ends:
         about = {"part": results.TASK, "task_id": event.task_id, "ended_at": end.at or event.occurred_at}
+        copies: dict[str, set[str]] = defaultdict(set)
+        for member in end.members:
+            copies[member.id].add(results.part_for(member.chord))
         for one in end.states:
             row = {"id": one.id, "state": one.state, "content": one.content, "expires_s": one.expires_s}
             states[one.secondhand].append(row | about)
+            for part in copies[one.id]:
+                states[one.secondhand].append(row | about | {"part": part, "expires_s": results.COPY_S})
     for secondhand, rows in sorted(states.items()):
-        yield _WRITE_STATES[secondhand].of(sorted(rows, key=itemgetter("id"))), {}
+        yield _WRITE_STATES[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
 
 
 def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:

@@ -157,7 +157,7 @@ async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, ma
         if join.state == State.RELEASED:
             released.append(join)
         elif join.state == State.FAILED and before.state != State.FAILED:
-            await _send_failure(tx, join)
+            await send_failure(tx, join)
     return released
 
 
@@ -221,8 +221,8 @@ async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> N
         await tx.execute(_RENEW_REVOCATION, {"key": join.key, "queue_id": queue_id})
 
 
-async def _send_failure(tx: Transaction, join: Join) -> None:
-    """Send a chord's task under another key, which tells it to fail the callback. The row itself waits for a repair."""
+async def send_failure(tx: Transaction, join: Join) -> None:
+    """Send a chord's task under another key, which tells it to fail or revoke the callback. The row stays blocked."""
     row = {"key": join.key, "queue_id": join.queue_id}
     for request, _, _ in await tx.fetch(_LOCK_TASK, row):
         copy, head_start = failure_key(join.key or ""), _head_start_s(request, join)

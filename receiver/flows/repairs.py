@@ -63,6 +63,9 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
     async def with_join(tx: Transaction) -> bool:
         if join.is_chord:  # one that was sent again has another key, and goes on
             locked = [one for one in await joins.lock(tx, [join.id]) if one.key == join.key]
+            # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
+            if locked and locked[0].state != State.FAILED:
+                await joins.send_failure(tx, locked[0])
         else:  # a missing one is created, so that no worker makes it meanwhile
             locked = await joins.lock_or_create(tx, [join.id], join.queue_id)
         is_discarded = await discard_row(tx)

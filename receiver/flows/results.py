@@ -3,6 +3,8 @@
 An id has a row for its task's state, or for its group. A content that is too large for a task's result is written in
 *pieces* before the report, and the state only refers to them. So the pieces mean nothing until the end commits.
 
+A chord has its own copy of each member's outcome, because another task can use the member's id before the chord ends.
+
 All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these forms,
 so they may only grow.
 """
@@ -27,6 +29,10 @@ if TYPE_CHECKING:
 TASK: Final = ""
 GROUP: Final = "group"
 """Values of the column `part`."""
+COPY: Final = "chord "
+"""How the `part` of a chord's copy begins."""
+COPY_S: Final = 3600
+"""A copy expires after this time, but stays for as long as its chord is open."""
 PIECE_BYTES: Final = 256 * 1024
 UNUSED_PIECES_S: Final = 30 * 24 * 3600
 """So long do pieces wait for the end that refers to them. A worker may have died before its report."""
@@ -92,6 +98,11 @@ def stored_id(text: object) -> str:
     if re.fullmatch(r"[!-~]{1,128}", text):
         return text
     return f"sha256 {hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()}"
+
+
+def part_for(chord: str) -> str:
+    """Return the `part` of a chord's copies, for the `stored_id` of its group."""
+    return COPY + _digest(chord)
 
 
 def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:

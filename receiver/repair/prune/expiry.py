@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from receiver.flows.decision import CHORD, State
-from receiver.flows.results import GROUP, TASK, UNUSED_PIECES_S, parts_in
+from receiver.flows.results import COPY, GROUP, TASK, UNUSED_PIECES_S, parts_in
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.event_sql import NOW
 from receiver.outbox.rows import CALL_S
@@ -54,7 +54,8 @@ IN_CHORDS: Final = sql(
     f" WHERE m.member_id IN ($ids) AND LEFT(m.join_id, {len(CHORD)}) = '{CHORD}' AND j.state <> '{State.CLOSED}'"
 )
 REFERENCES: Final = sql(
-    f"SELECT result_id, {_REFERENCE} FROM {_BY_KEY} WHERE result_id IN ($ids) AND part IN ('{TASK}', '{GROUP}')"
+    f"SELECT result_id, {_REFERENCE} FROM {_BY_KEY} WHERE result_id IN ($ids)"
+    f" AND (part IN ('{TASK}', '{GROUP}') OR LEFT(part, {len(COPY)}) = '{COPY}')"
 )
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")
 UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
@@ -69,14 +70,19 @@ async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
     at, last_id, last_part = LONG_AGO, "", ""
     while page := await if_migrated(rows.fetch(DUE, at=at, id=last_id, part=last_part, now=now, most=PAGE)):
         at, last_id, last_part, _ = page[-1]
-        by_part: dict[str, list[tuple[str, int]]] = defaultdict(list)
-        for _, result_id, part, size in page:
-            by_part[part].append((result_id, 2 * size))  # for an UPDATE, the binary log has the row twice
-        for part, sizes in by_part.items():
-            for ids in batches(sizes):
-                # If this is interrupted, the other pieces go when they are due themselves.
-                for result_id, piece in await paced(commit(partial(_decide, ids, part))):
-                    await paced(commit(partial(_delete_piece, result_id, piece)))
+        sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice
+        for batch in batches(sizes):
+            # If this is interrupted, the other pieces go when they are due themselves.
+            for result_id, piece in await paced(commit(partial(_decide_batch, batch))):
+                await paced(commit(partial(_delete_piece, result_id, piece)))
+
+
+async def _decide_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[tuple[str, str]]:
+    """Like `_decide`, for pairs of a part and an id. Each chord has its own part, but needs no COMMIT of its own."""
+    ids_by_part: dict[str, list[str]] = defaultdict(list)
+    for part, result_id in rows:
+        ids_by_part[part].append(result_id)
+    return [piece for part, ids in ids_by_part.items() for piece in await _decide(ids, part, tx)]
 
 
 async def _decide(ids: list[str], part: str, tx: Transaction) -> list[tuple[str, str]]:
@@ -91,19 +97,24 @@ async def _decide(ids: list[str], part: str, tx: Transaction) -> list[tuple[str,
         if not has_expired:
             writes.append((UNTIL_EXPIRY, this))
         elif result_id in needed:
-            writes.append((POSTPONE, {**this, "seconds": CHORD_AGAIN_S if part == TASK else UNUSED_PIECES_S}))
+            writes.append((POSTPONE, {**this, "seconds": CHORD_AGAIN_S if _is_outcome(part) else UNUSED_PIECES_S}))
         else:
             writes.append((DELETE, this))
-            pieces += [(result_id, one) for one in parts_in(content)]
+            if not part.startswith(COPY):  # a copy shares its pieces with the task's state, which may stay longer
+                pieces += [(result_id, one) for one in parts_in(content)]
     if writes:
         await tx.together(*writes)
     return pieces
 
 
+def _is_outcome(part: str) -> bool:
+    return part == TASK or part.startswith(COPY)
+
+
 async def _needed_among(tx: Transaction, ids: list[str], part: str) -> set[str]:
     if part == GROUP:
         return set()
-    if part == TASK:
+    if _is_outcome(part):
         return {result_id for (result_id,) in await tx.fetch(IN_CHORDS, {"ids": ids})}
     return {result_id for result_id, content in await tx.fetch(REFERENCES, {"ids": ids}) if part in parts_in(content)}
 

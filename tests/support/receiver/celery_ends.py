@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 from celery import Celery, Task, signals
+from django.db import connection
 from sqlalchemy import text
 
 from receiver.celery import on_success
@@ -48,7 +49,7 @@ class Acting(Task):
 
 @signals.task_postrun.connect
 def _die_when_celery_has_finished(task, kwargs, state, **_):
-    if task.app is app and task.request.get("act") == "die":
+    if task.app is app and "die" in task.request.get("act", "").split(", "):
         note(f"{kwargs['word']}:died", state)
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -89,3 +90,9 @@ once = _define("once", exactly_once=True, throws=(ValueError,))
 @on_success(watched)
 def keep(tx, event, result):
     tx.execute(text("INSERT INTO kept VALUES (:id, :value)"), {"id": event.labels["id"], "value": result})
+
+
+@app.task(name="ends.refund", shared=False, exactly_once=True)
+def refund(request, exc, traceback):
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO kept VALUES (%s, %s)", (request.id, type(exc).__name__))

@@ -5,12 +5,12 @@ from asyncio import to_thread
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from uuid import uuid4
 
 import pytest
-from celery import Celery, chord, group, signals
+from celery import chord, group, signals
 from celery.backends.cache import CacheBackend
 from celery.exceptions import TimeoutError as NotReady
+from celery.worker.request import Request
 from sqlalchemy import text
 
 from orbit.protocol.json.values import new_id
@@ -18,59 +18,13 @@ from receiver.celery import on_failure, on_success
 from receiver.celery.messages import MESSAGE_BYTES
 from receiver.flows.end import End, result_with
 from receiver.handler.router import NoRoute
-from receiver.testing import apply, make_event, run_tasks
+from receiver.testing import apply, make_event
+from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 from toxiproxy import MySQLProxy, RefuseConnect
 
+# ruff: noqa: F811 - fixtures
+
 KIB = 1024
-
-
-class Site:
-    """A Celery app of one test. Result functions belong to a task's name for ever, so no name is used twice."""
-
-    def __init__(self, shop, **settings):
-        self.shop, self.calls = shop, []
-        self.app = Celery(uuid4().hex, set_as_current=False)
-        self.app.conf.update(
-            broker_transport="receiver.celery:Transport", result_backend="receiver.celery:Backend", **settings
-        )
-        self.echo = self.task(lambda value: self.calls.append(value) or value)
-
-    def task(self, function, **options):
-        function.__name__ = function.__name__.replace("<lambda>", "work")  # Celery compiles a function of this name
-        return self.app.task(name=f"api.{uuid4().hex}", shared=False, **options)(function)
-
-    async def run(self):
-        events = []
-        while more := await run_tasks(self.app, dsn=self.shop.dsn, raise_errors=False):
-            events += more
-        return events
-
-    async def ended(self, canvas):
-        result = await to_thread(canvas.apply_async)
-        self.events = await self.run()
-        return result
-
-    async def value(self, canvas):
-        return await to_thread((await self.ended(canvas)).get, timeout=0)
-
-    def read(self, task_id):
-        """Return a state and its value, past every cache."""
-        meta = self.app.backend.get_task_meta(task_id, cache=False)
-        return meta["status"], meta["result"]
-
-    async def state(self, task_id):
-        return (await to_thread(self.read, task_id))[0]
-
-
-@pytest.fixture
-def make_site(monkeypatch, shop):
-    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
-    return lambda **settings: Site(shop, **settings)
-
-
-@pytest.fixture
-def site(make_site):
-    return make_site()
 
 
 def fail(word):
@@ -316,3 +270,33 @@ async def test_a_task_waits_for_mysql_to_store_a_state(site, shop, monkeypatch, 
             events = await site.run()
         proxy.require_fired()
     assert ([event.state for event in events], len(await to_thread(result.get, timeout=0))) == (["SUCCEEDED"], length)
+
+
+async def test_a_success_that_never_committed_is_not_deduplicated(make_site):
+    site = make_site(worker_deduplicate_successful_tasks=True)
+
+    class LosesFirstReport(Request):
+        def on_success(self, *args):
+            super().on_success(*args)  # from here on, Celery remembers the success
+            if site.calls == ["step"]:
+                raise ConnectionError
+
+    step = site.task(lambda: site.calls.append("step"), acks_late=True, Request=LosesFirstReport)
+    await site.ended(step.s() | site.echo.si("next"))
+    assert site.calls == ["step", "step", "next"]
+
+
+async def test_a_task_that_is_sent_by_its_name_stores_its_result(site):
+    result = await to_thread(site.app.send_task, site.echo.name, (3,))
+    await site.run()
+    assert await to_thread(site.read, result.id) == ("SUCCESS", 3)
+
+
+@pytest.mark.parametrize("serializer", ["json", pytest.param("pickle", marks=pytest.mark.long)])
+async def test_a_huge_exception_is_shortened_and_keeps_its_class(make_site, serializer):
+    site = make_site(result_serializer=serializer, accept_content=["json", "pickle"])
+    result = await site.ended(site.task(lambda: fail("x" * 18_000_000)).s().on_error(site.echo.si("errback")))
+    error, traceback = await to_thread(lambda: (result.result, result.traceback))
+    assert (type(error), error.args[0][:3], site.calls) == (KeyError, "xxx", ["errback"])
+    assert "in fail" in traceback
+    assert len(traceback) + len(str(error)) < 20 * KIB

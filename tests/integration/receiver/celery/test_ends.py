@@ -138,6 +138,24 @@ async def test_a_step_that_dies_after_its_end_has_not_ended(flow):
     assert (await flow.states("next"), flow.given("next")) == (["SUCCESS", "SUCCEEDED"], [flow.id("task")])
 
 
+@pytest.mark.parametrize(
+    ("task", "then", "refunds"),
+    [
+        (late, "raise", ["ValueError"]),
+        pytest.param(late, "return", [], marks=long),
+        pytest.param(plain, "raise", ["WorkerLostError"], marks=long),
+    ],
+    ids=["fails again", "succeeds", "review"],
+)
+async def test_an_inline_errback_with_exactly_once_only_follows_the_failure_that_commits(flow, task, then, refunds):
+    await flow.send(flow.step("task", "raise, die", then, task=task).on_error(ends.refund.s()))
+    if task is plain:
+        await flow.decide("retry")
+    assert (flow.given("task:died"), len(flow.given("task"))) == (["FAILURE"], 2)
+    rows = await sql(flow.dsn, "SELECT value FROM kept WHERE id = %s", flow.id("task"))
+    assert [value for (value,) in rows] == refunds
+
+
 async def test_a_review_that_is_resolved_as_succeeded_continues_its_chain(flow):
     await flow.send(flow.chain("die"))
     await flow.resolve("succeeded", "--result", '{"paid": 1.5}')

@@ -1,0 +1,136 @@
+"""No step is dropped as the duplicate of another, and no chord waits for a member that cannot end. With `run_tasks`."""
+
+from asyncio import to_thread
+
+import pytest
+from celery import Task, chain, chord, group
+from celery.app.task import Context
+from celery.exceptions import Ignore
+
+from orbit.mysql.dsn import DSN
+from orbit.mysql.lane import Lane
+from receiver.flows import repairs
+from receiver.flows.decision import Join
+from receiver.flows.joins import COLUMNS
+from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+
+# ruff: noqa: F811 - fixtures
+
+long = pytest.mark.long
+
+
+def linked(echo, **options):
+    return [echo.si("charge").set(link=echo.si(number).set(**options)) for number in range(3)]
+
+
+REPLACEMENTS = {
+    "group": lambda echo: group(linked(echo)),
+    "links with one id": lambda echo: group(linked(echo, task_id="book")),
+    "callback": lambda echo: chord([echo.si("first")], group(linked(echo))),
+    "chains": lambda echo: group(step | echo.si("last") for step in linked(echo)),
+}
+
+
+@pytest.mark.parametrize("name", [name if name == "group" else pytest.param(name, marks=long) for name in REPLACEMENTS])
+async def test_each_task_of_a_replacement_sends_its_own_link(site, name):
+    await site.ended(site.task(lambda task: task.replace(REPLACEMENTS[name](site.echo)), bind=True).s())
+    assert sorted(call for call in site.calls if isinstance(call, int)) == [0, 1, 2]
+
+
+async def test_a_task_that_sends_itself_under_its_own_id_sends_each_link(site):
+    def poll(task, left):
+        if left:
+            task.apply_async((left - 1,), task_id=task.request.id, link=site.echo.si(left).set(task_id="report"))
+
+    await site.ended(site.task(poll, bind=True).s(3))
+    assert sorted(site.calls) == [1, 2, 3]
+
+
+def watched(site, *header):
+    """A chord whose callback notes the values, and whose errback notes "errback"."""
+    return chord([site.task(lambda: 1).s(), *header], site.echo.s().on_error(site.echo.si("errback")))
+
+
+def suspended(site):
+    """Return a task that leaves its outcome to somebody else, and a function for its request."""
+    fields = {}
+
+    def suspend(task):
+        fields.update({name: task.request.get(name) for name in ("id", "group", "group_index", "chord")})
+        raise Ignore
+
+    return site.task(suspend, bind=True).si(), lambda: Context(fields)
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(600_000, marks=long)])
+async def test_any_process_can_complete_a_member(site, size):
+    member, request = suspended(site)
+    await site.ended(watched(site, member))
+    assert site.calls == []
+    for _ in range(2):  # as after a double click
+        await to_thread(site.app.backend.mark_as_done, request().id, "x" * size, request())
+    await site.run()
+    assert site.calls == [[1, "x" * size]]
+    assert await to_thread(site.read, request().id) == ("SUCCESS", "x" * size)
+
+
+@long
+async def test_any_process_can_fail_a_member(site):
+    member, request = suspended(site)
+    result = await site.ended(watched(site, member))
+    await to_thread(site.app.backend.mark_as_failure, request().id, KeyError("declined"), request=request())
+    await site.run()
+    assert (site.calls, await site.state(request().id)) == (["errback"], "FAILURE")
+    assert "declined" in str(await to_thread(site.read, result.id))
+
+
+@long
+async def test_a_member_that_another_task_completes_counts_although_that_task_fails(site):
+    member, request = suspended(site)
+    await site.ended(watched(site, member))
+    await site.ended(site.task(lambda: (site.app.backend.mark_as_done(request().id, 2, request()), 1 / 0)).s())
+    assert site.calls == [[1, 2]]
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(600_000, marks=long)])
+async def test_a_callback_gets_the_value_of_its_member_although_the_id_was_used_again(site, size):
+    repeat, (last, request) = site.task(lambda text: text * size), suspended(site)
+    await site.ended(watched(site, repeat.s("a").set(task_id="order-7"), last))
+    assert await site.value(repeat.s("b").set(task_id="order-7")) == "b" * size
+    await to_thread(site.app.backend.mark_as_done, request().id, 3, request())
+    await site.run()
+    assert site.calls == [[1, "a" * size, 3]]
+
+
+async def test_a_chord_fails_if_both_steps_of_a_member_are_revoked(site):
+    await to_thread(site.app.control.revoke, ["first", "second"])
+    await site.run()
+    await site.ended(watched(site, chain(site.echo.si(name).set(task_id=name) for name in ("first", "second"))))
+    assert (site.calls, await site.state("first")) == (["errback"], "REVOKED")
+
+
+@long
+async def test_a_chord_fails_if_a_member_fails_before_its_last_group(site):
+    await site.ended(watched(site, site.task(lambda: 1 / 0).s() | group(site.echo.s() for _ in range(3))))
+    assert site.calls == ["errback"]
+
+
+async def test_a_hook_that_stores_the_failure_again_takes_nothing_back(site):
+    class Redacting(Task):
+        def on_failure(self, _error, task_id, *_):
+            self.backend.mark_as_failure(task_id, ValueError("redacted"))
+
+    await site.ended(watched(site, site.task(lambda: 1 / 0, base=Redacting).s().on_error(site.echo.si("own"))))
+    assert sorted(site.calls) == ["errback", "own"]
+
+
+@pytest.mark.parametrize("steps", [0, pytest.param(2, marks=long)])
+async def test_cancelling_the_callback_of_an_inner_chord_fails_the_outer_one(site, shop, steps):
+    member, request = suspended(site)
+    inner = chord([member, site.task(lambda: 2).s()], site.echo.s().set(task_id="inner"))
+    result = await site.ended(watched(site, chain(inner, *(site.echo.s() for _ in range(steps))) if steps else inner))
+    (row,) = await shop.sql(f"SELECT {COLUMNS} FROM receiver_joins WHERE join_id = 'chord {request().group}'")
+    async with Lane(DSN.parse(shop.dsn, source="test"), name="test") as lane:
+        assert [await repairs.discard(lane, Join._make(row.values())) for _ in range(2)] == [True, False]
+    await site.run()
+    assert (site.calls, await site.state("inner"), await site.state(result.id)) == (["errback"], "REVOKED", "FAILURE")
