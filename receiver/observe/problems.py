@@ -15,8 +15,8 @@ from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.observe.beat import beat_problems
 from receiver.observe.flows import flow_problems
+from receiver.observe.outbox import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURES
-from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
@@ -49,10 +49,6 @@ _RESUBMIT: Final = (
 _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
-)
-_ANNOUNCE: Final = (
-    " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"
-    " the second kind."
 )
 _IN_A_ROW: Final = f"Your handler has failed for at least {FAILURES} new events in a row"
 _STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
@@ -98,7 +94,8 @@ def problems(
     event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
     submitted, but Orbit does not have them. `beat` is the lease of the workers with `--beat`.
     """
-    found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
+    found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes)]
+    found += outbox_problems(outbox, late_s=UNSENT_S)
     failing = {} if isinstance(backlog, str) else backlog.failing
     repeated = checks.get("handler")
     # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
@@ -154,7 +151,7 @@ def problems(
             )
         )
     if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
-        found.append(_lost(lost_tasks))
+        found.append(lost_tasks_problem(lost_tasks))
     if flows is not None and not paused:
         # A replay may still bring back a chord.
         found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=UNSENT_S)
@@ -238,98 +235,6 @@ def _mistake(recorded: Recorded) -> Problem:
         section="ReceiverHandlerMistake",
         urgent=True,
     )
-
-
-def _tasks(count: int) -> str:
-    return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
-
-
-def _named(tasks: Listed) -> str:
-    more = len(tasks.keys) - len(tasks.named)
-    return ", ".join(tasks.named) + (f", and {more:,} more" if more else "")
-
-
-def _lost(tasks: Listed) -> Problem:
-    return Problem(
-        source="outbox",
-        title=f"Submitted tasks are missing in Orbit: at least {len(tasks.keys):,}",
-        advice=f"Orbit has confirmed these, and they have no stored result: {_named(tasks)}. Its database went back to"
-        " an earlier state, so follow the steps for that in docs/separate.md. `receiver verify --platform` names all"
-        " such tasks. One that a worker had already begun runs a second time when you send them again with:",
-        command="receiver outbox resubmit",
-        urgent=True,
-    )
-
-
-def _replayed(outbox: Summary) -> Iterator[Problem]:
-    """Yield the problems of tasks that result functions have submitted in a replay."""
-    if outbox.unchecked:
-        yield Problem(
-            source="outbox",
-            title=f"A replay has not compared {_tasks(outbox.unchecked).lower()} with Orbit yet",
-            advice="It does so at its end. If no replay is running, run this with the settings of their queue:",
-            command="receiver replay --missing",
-            section="ReceiverOutboxRefused",
-            urgent=True,
-        )
-    if outbox.held.keys:
-        yield Problem(
-            source="outbox",
-            title=f"A replay has made {_tasks(len(outbox.held.keys)).lower()} that Orbit is not known to have",
-            advice=f"These wait for you: {_named(outbox.held)}. Either the same work has run under another key, because"
-            " the results first committed in another order. Then give it up with `receiver outbox discard KEY`. Or the"
-            " restore has lost the task before it was sent, and it must still run."
-            f"{_ANNOUNCE if any('celery.announce' in one for one in outbox.held.named) else ''}"
-            " `receiver outbox list` has the result that has made each. To send all:",
-            command="receiver outbox retry --all",
-            section="ReceiverOutboxRefused",
-            urgent=True,
-        )
-    if outbox.changed.keys:
-        yield Problem(
-            source="outbox",
-            title=f"A replay has given {_tasks(len(outbox.changed.keys)).lower()} other arguments than Orbit has",
-            advice=f"These do not run again: {_named(outbox.changed)}. Their results, and the later steps of a chain,"
-            " are for the first arguments. If those have AUTO_INCREMENT numbers, they may now mean other rows."
-            " `receiver status --json` has the keys, and `orbit task show --key KEY` the first arguments. When you have"
-            " checked your rows, run:",
-            command="receiver dismiss",
-            section="ReceiverOutboxRefused",
-            urgent=True,
-        )
-
-
-def _unsent(outbox: Summary | None) -> Iterator[Problem]:
-    if outbox is None:
-        return
-    yield from _replayed(outbox)
-    if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
-        yield Problem(
-            source="outbox",
-            title=f"{_tasks(refused)} cannot be submitted",
-            advice="Such a task is set aside until you retry or discard it. The list has the reason:",
-            tasks="outbox",
-            command="receiver outbox list",
-            section="ReceiverOutboxRefused",
-            urgent=True,
-        )
-    if outbox.reason or outbox.unserved or outbox.behind_s > UNSENT_S:
-        if outbox.unserved:
-            advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
-        elif outbox.reason:
-            advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
-        elif reader.embedded:
-            advice = "Start `receiver work` if none runs, and otherwise read its log."
-        else:
-            advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
-        yield Problem(
-            source="outbox",
-            title=f"{_tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
-            advice=f"{advice} Nothing is lost. To see the tasks:",
-            command="receiver outbox list",
-            section="ReceiverOutboxWaits",
-            urgent=True,
-        )
 
 
 def _quarantined(count: int, uncounted: str | None, *, restored: bool) -> Problem:
