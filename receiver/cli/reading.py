@@ -65,7 +65,8 @@ def status() -> None:
     are not a problem of the receiver, and counting them needs tasks:read.
 
     `flows_waiting` counts the chords and the tasks with `after` that just wait. A task that is held and a chord that is
-    lost are problems. A chord that has failed is only named.
+    lost are problems. A chord that has failed is only named. `flows_stalled` has those that no live task leads to.
+    They are problems too, as is an internal task that keeps failing. What is not certain is among the `warnings`.
 
     `verdict` is the sentence on the dashboard's first page. `tasks_failed` counts those that no retry has replaced,
     also with exactly_once.

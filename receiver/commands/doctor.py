@@ -173,13 +173,13 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     if settings is not None and starts:
         for check in await _retention(settings, variables):
             yield check
-        facts, found, silent = await survey(settings, None)
+        facts, found, silent, warnings = await survey(settings, None)
         for reason in silent:
             yield Check(State.WARNING, "events", f"not checked: {reason}")
         if until := facts.get("not_compared_until"):
             detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
             yield Check(State.WARNING if "gone_at_least" in facts else State.OK, "events", detail)
-        for one in found:
+        for one in (*found, *warnings):
             name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(one.source, "events")
             yield Check(State.WARNING, name, one.title, one.todo)
 

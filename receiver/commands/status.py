@@ -49,6 +49,7 @@ _LAST_FIELDS: Final = (
 """These are printed after the fields that earlier releases had, so that scripts find those in their places."""
 _FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
 _BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
+_STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
 ENTRIES_SHOWN: Final = 20
 
 
@@ -61,7 +62,9 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     repeat, notes = None, []
     if not as_json:
         notes = [*found.pop("notes", []), *_entry_lines(found.pop("beat_entries", []))]
+        notes += [f"warning: {warning}" for warning in found.pop("warnings", [])]
         found.pop("flows", None)
+        found.pop("flows_stalled", None)
         repeat = found.pop("tasks_not_started_command", None)
         found.pop("outbox_changed_keys", None)
         for name in found.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
@@ -134,11 +137,14 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
             found["tasks_failed"] = sum(one.count for one in failed)
         if any(one.is_capped for one in failed):
             found["tasks_failed_capped"] = True
-        found["verdict"] = verdict_on(surveyed.all_problems, summary).sentence
+        found["verdict"] = verdict_on(surveyed.all_problems, summary, surveyed.warnings).sentence
     found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
     if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
         lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].missing_keys}
         found |= {name: list(values) for name, values in lacking.items() if values}
+    found |= {name: found.pop(name) for name in _STALL_FIELDS if name in found}
+    if surveyed.warnings:
+        found["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in surveyed.warnings]
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]

@@ -66,7 +66,7 @@ async def overview(connections: Connections) -> Content:
         )
     reader, summary = read
     values = {
-        "verdict": verdict_on(surveyed.all_problems, summary),
+        "verdict": verdict_on(surveyed.all_problems, summary, surveyed.warnings),
         "summary": summary,
         "queues": reader.queues,
         "now": reader.now,
@@ -107,7 +107,7 @@ async def machinery(connections: Connections) -> Content:
     surveyed, settings = await _survey(connections), connections.settings
     names = {"receiver": settings.consumer_name, "queue_id": settings.credentials.queue_id}
     fields = names | {"subscription_id": settings.subscription_id} | surveyed.fields
-    return Content("machinery.html", {"problems": surveyed.all_problems, "fields": fields})
+    return Content("machinery.html", {"problems": [*surveyed.all_problems, *surveyed.warnings], "fields": fields})
 
 
 async def task_list(reader: Reader, visit: Visit) -> Content:

@@ -228,9 +228,9 @@ class Flows:
         unchecked = [(await self._fetch(UNCHECKED, queue_id=one))[0] for one in queues]
         return Overview(
             waiting=min(waiting + sum(new for new, _ in unchecked), MOST),
-            held=await self._first_described([one for one in stuck if not one.chord], described),
-            failed=await self._first_described([one for one in stuck if one.chord], described),
-            lost=await self._first_described(lost, described),
+            held=await self.first_described([one for one in stuck if not one.chord], described),
+            failed=await self.first_described([one for one in stuck if one.chord], described),
+            lost=await self.first_described(lost, described),
             unchecked_s=float(max([0, *(late_s for _, late_s in unchecked)])),
         )
 
@@ -255,8 +255,8 @@ class Flows:
         rows = await self._fetch(IN_STATE, state=state.value)
         return [Flow(Join._make(join)) for *join, is_blocked, is_cancelled in rows if is_blocked and not is_cancelled]
 
-    async def _first_described(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
-        """The others only have their joins."""
+    async def first_described(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
+        """Add their names and holders to the first `count` flows. The others only have their joins."""
         names = await self._names([one.join.key for one in flows[:count] if one.join.key])
         first = []
         for flow in flows[:count]:

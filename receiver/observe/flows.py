@@ -65,7 +65,7 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
 
 
 def _held(flow: Flow) -> Problem:
-    key = _arguments(flow.join.key or "")
+    key = shell_arguments(flow.join.key or "")
     repair, command = _repair_of(flow.held_by[0]) if flow.held_by else ("To start it:", None)
     return Problem(
         source="outbox",
@@ -83,7 +83,7 @@ def _held(flow: Flow) -> Problem:
 def _repair_of(member: Member) -> tuple[str, str | None]:
     """Return the advice for a member and its command, or None if no command can bring the member back."""
     if member.state == "REFUSED":
-        command = f"receiver outbox retry {_arguments(member.id)}"
+        command = f"receiver outbox retry {shell_arguments(member.id)}"
         return f"`receiver outbox list` says why {member.id} was refused. To send it again:", command
     if member.task_id is None:
         return f"Submit a task with the key {member.id} again, or run:", None
@@ -129,7 +129,7 @@ def _repair_of_chord(chord: Flow) -> str:
     if any(one.is_cancelled for one in chord.held_by):
         return (
             "A member that was revoked or has expired cannot run again, so send a new chord. To give this one up, run:"
-            f" receiver outbox discard {_arguments(chord.join.key or '')}"
+            f" receiver outbox discard {shell_arguments(chord.join.key or '')}"
         )
     advice = []
     if bodies := [one.task_id or one.id for one in chord.held_by if one.state == "DISCARDED"]:
@@ -138,7 +138,7 @@ def _repair_of_chord(chord: Flow) -> str:
             " --all`, and run `receiver quarantine retry DELIVERY_ID --include-discarded`."
         )
     if others := [one.task_id or one.id for one in chord.held_by if one.state != "DISCARDED"]:
-        advice.append(f"To repair it, run: orbit task retry {_arguments(*others)}")
+        advice.append(f"To repair it, run: orbit task retry {shell_arguments(*others)}")
     return " ".join(advice)
 
 
@@ -193,6 +193,6 @@ def _more(flows: Sequence[Flow]) -> str:
     return f"{'at least ' if len(flows) >= MOST else ''}{len(flows) - NAMED:,}" if len(flows) > NAMED else ""
 
 
-def _arguments(*texts: str) -> str:
+def shell_arguments(*texts: str) -> str:
     """A key can have any printable characters, and can begin like an option."""
     return shlex.join(["--", *texts] if any(one.startswith("-") for one in texts) else texts)

@@ -21,6 +21,9 @@ from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
+from receiver.observe.stalls.internal import failing_internal_tasks
+from receiver.observe.stalls.report import internal_note, internal_problem, stall_problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
@@ -30,10 +33,12 @@ from receiver.restore.lost_tasks import LatestLost, latest_lost
 from receiver.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Coroutine, Sequence
 
     from orbit.mysql.pool import LanePool
     from receiver.flows.reading import Overview
+    from receiver.observe.backlog import Backlog
+    from receiver.observe.stalls.internal import Failing
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 5.0
@@ -53,11 +58,15 @@ T = TypeVar("T")
 
 
 class Survey(NamedTuple):
-    """The fields that `status` prints, the problems, and a message for each check that got no answer."""
+    """The fields that `status` prints, the problems, and a message for each check that got no answer.
+
+    `warnings` are not certain to be problems, so they change the verdict, but not the exit code.
+    """
 
     fields: dict[str, Any]
     problems: list[Problem]
     silent: list[str]
+    warnings: Sequence[Problem] = ()
 
     @property
     def all_problems(self) -> list[Problem]:
@@ -101,16 +110,7 @@ async def survey(
     if isinstance(backlog, str):
         checks["orbit"] = None  # our own answer has the reason
     else:
-        for state, number in backlog.deliveries.items():
-            name = f"deliveries_{state.value.lower()}"
-            found[name] = number
-            if state in backlog.capped:
-                found[f"{name}_capped"] = True
-        found["behind_s"] = round(backlog.behind_s, 1)
-        found["failing"] = max(backlog.failing.total(), found.get("quarantined") or 0)
-        found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
-        if backlog.uncounted:
-            found["failing_uncounted"] = backlog.uncounted
+        found |= _backlog_fields(backlog, found.get("quarantined") or 0)
     signs = found.pop(SIGNS, {})
     wrong = problems(
         checks,
@@ -138,7 +138,55 @@ async def survey(
             found |= _lost_fields(lost)
     if (flows := signs.get("flows")) is not None:
         found |= _flow_fields(flows)
-    return Survey(found, wrong, silent)
+    surveyed = Survey(found, wrong, silent)
+    # After a restore, the repair can bring back the tasks of a flow, so nobody should be advised to give that up.
+    needs_repair = signs.get("paused") or found.get("missing_at_least") or found.get("outbox_lost_at_least")
+    if outbox is None or isinstance(backlog, str) or needs_repair:
+        return surveyed
+    stalls = Stalls()
+    if flows is not None and flows.has_tables:
+        most = SEARCHED_BRIEFLY if is_brief else SEARCHED
+        stalls = await StallCheck(client, lanes, settings.subscription_id, most=most).run(min(compare_s, SEARCH_S))
+    internal = await answered(failing_internal_tasks(client, settings.subscription_id))
+    return _with_internal_tasks(_with_stalls(surveyed, stalls), internal)
+
+
+def _with_stalls(surveyed: Survey, stalls: Stalls) -> Survey:
+    found = list(stall_problems(stalls))
+    fields = {
+        "flows_stalled": [fields_of(stalled.flow) for stalled in stalls.stalled],
+        "flows_unchecked": stalls.unchecked,
+    }
+    return surveyed._replace(
+        fields=surveyed.fields | {name: value for name, value in fields.items() if value},
+        problems=[*surveyed.problems, *(problem for problem in found if problem.urgent)],
+        warnings=[problem for problem in found if not problem.urgent],
+    )
+
+
+def _with_internal_tasks(surveyed: Survey, failing: Sequence[Failing] | str) -> Survey:
+    if isinstance(failing, str):
+        return surveyed._replace(silent=[*surveyed.silent, f"internal tasks: {failing}"])
+    notes = [*surveyed.fields.get("notes", ()), *(as_typed(internal_note(task)) for task in failing if task.is_over)]
+    return surveyed._replace(
+        fields=surveyed.fields | ({"notes": notes} if notes else {}),
+        problems=[*surveyed.problems, *(internal_problem(task) for task in failing if not task.is_over)],
+    )
+
+
+def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for state, number in backlog.deliveries.items():
+        name = f"deliveries_{state.value.lower()}"
+        found[name] = number
+        if state in backlog.capped:
+            found[f"{name}_capped"] = True
+    found["behind_s"] = round(backlog.behind_s, 1)
+    found["failing"] = max(backlog.failing.total(), quarantined)
+    found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
+    if backlog.uncounted:
+        found["failing_uncounted"] = backlog.uncounted
+    return found
 
 
 def _flow_fields(flows: Overview) -> dict[str, Any]:

@@ -32,7 +32,7 @@ class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
     That does not hold with `task_ids`, or with `unstored`. The latter finds the tasks whose result the subscription
     has not acknowledged, if it has failed there or has an `exactly_once` body; `only_cause` leaves out those that have
     failed there with another cause. `delayed` only concerns waiting tasks. `since` and `until` limit the time at which
-    a task has got its state.
+    a task has got its state. With `announcements`, those of Celery are found in any state.
     """
 
     subscription_id: Id
@@ -48,6 +48,7 @@ class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
     until: Time | UnsetType = UNSET
     after: Annotated[str, Meta(pattern="^0[0-2][0-9a-f]{46}$", max_length=48)] | UnsetType = UNSET
     limit: Annotated[int, Meta(ge=1, le=FOUND_MAX)] = 50
+    announcements: bool = False
 
 
 class ResultDelivery(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -38,7 +38,7 @@ _WANTED: Final = f"""
     AND ($delayed IS NULL OR state <> 'WAITING' OR (available_at > $now) = $delayed)
 """
 _IS_LAST_RUN: Final = f"""
-    (handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} OR state IN ('FAILED', 'NEEDS_REVIEW'))
+    (handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} OR state IN ('FAILED', 'NEEDS_REVIEW') OR $announcements)
     AND (state <> 'CANCELLED' OR COALESCE(error_code, '') NOT IN {tuple(CONTINUED)})
     AND (state NOT IN ('FAILED', 'NEEDS_REVIEW', 'CANCELLED') OR (
         SELECT 1 FROM {audit} FORCE INDEX (ix_audit_object)
@@ -170,7 +170,7 @@ async def _candidates(tx: Transaction, state: str, values: Mapping[str, Any]) ->
         for *_, handler, version, payload_version in await tx.fetch(due.KINDS, {"queue_id": values["queue_id"]})
         if (values["any_handler"] or handler in values["handlers"])
         and (values["any_version"] or version in values["versions"])
-        and handler not in ANNOUNCEMENTS
+        and (values["announcements"] or handler not in ANNOUNCEMENTS)
     ]
     if not kinds:
         return []

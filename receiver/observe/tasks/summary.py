@@ -94,7 +94,7 @@ class Level(StrEnum):
 
 
 class Verdict(NamedTuple):
-    """One sentence about everything. `problems` are those that no group of tasks stands for."""
+    """One sentence about everything. `problems` are those that no group of tasks stands for, and the warnings."""
 
     level: Level
     sentence: str
@@ -118,6 +118,8 @@ async def summary_of(reader: Reader) -> Summary:
         for one in queues
         if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
     ]
+    if not (is_stopped or unserved):
+        unserved = unserved_internal_tasks(reader.queues, figures)
     paused = ["every queue"] if is_stopped else sorted(reader.queues.paused)
     return Summary(
         groups,
@@ -156,6 +158,19 @@ async def _with_real_name(reader: Reader, group: Group) -> Group:
         return group
     page = await page_of(reader, Filter(state=group.state, name=group.name), 1, within_s=0)
     return replace(group, name=page.tasks[0].name) if page.tasks else group
+
+
+def unserved_internal_tasks(queues: Queues, figures: TaskFigures) -> list[str]:
+    """Return the queues whose announcements wait for a worker. The figures of the queues leave those out. No I/O."""
+    names = {
+        queues.name_of(Kind(kind.handler, kind.handler_version, kind.payload_version))
+        for kind in figures.kinds
+        if kind.due and kind.handler in ANNOUNCEMENTS
+    }
+    # Any worker takes one without a queue, such as the task that sends a chord's callback.
+    return sorted(
+        name for name in names - queues.paused if (not queues.workers if name == UNKNOWN else queues.is_unserved(name))
+    )
 
 
 def missing_keys(queues: Queues, figures: TaskFigures) -> list[str]:
@@ -243,7 +258,7 @@ def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -
     ]
 
 
-def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
+def verdict_on(problems: Sequence[Problem], summary: Summary | None, warnings: Sequence[Problem] = ()) -> Verdict:
     """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
     groups = summary.groups if summary else []
     urgent = [one for one in groups if one.is_urgent]
@@ -263,11 +278,13 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None) -> Verdict:
         parts.append(f"a person has paused {' and '.join(summary.paused)}")
     if summary and (count := len(summary.failing_schedules)):
         parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
+    if warnings:
+        parts.append("there is 1 warning" if len(warnings) == 1 else f"there are {len(warnings):,} warnings")
     if not parts and (failed := [one for one in groups if one.state is State.FAILED]):
         parts.append(f"the system works, but {_tasks(failed, 'has', 'have')} failed")
     level = Level.PROBLEM if problems else Level.ATTENTION if parts else Level.GOOD
     sentence = ", and ".join(parts) or "everything works"
-    return Verdict(level, sentence[0].upper() + sentence[1:], others)
+    return Verdict(level, sentence[0].upper() + sentence[1:], [*others, *warnings])
 
 
 def _tasks(groups: Sequence[Group], one_does: str, several_do: str) -> str:

@@ -5,6 +5,7 @@ import time
 from pathlib import Path
 
 from celery import Celery
+from celery.exceptions import Ignore
 
 from receiver.celery import app_of
 
@@ -76,6 +77,13 @@ def debit(word, tx=None):
 @task(bind=True)
 def hand_over(self, word):
     return self.replace(echo.s(word))
+
+
+@task
+def shrug(word):
+    if _is_broken():
+        raise Ignore
+    return word
 
 
 @app_of(celery).task("shop.step")

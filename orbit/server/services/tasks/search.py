@@ -89,6 +89,7 @@ def _values_of(request: SearchTasks, caller: Caller) -> dict[str, Any]:
         "states": [one.value for one in dict.fromkeys(request.states or TaskState)],
         "delayed": None if request.delayed is UNSET else request.delayed,
         "only_cause": request.only_cause or None,
+        "announcements": request.announcements,
         "any_handler": not request.handlers,
         "handlers": request.handlers or [""],
         "any_version": not request.handler_versions,

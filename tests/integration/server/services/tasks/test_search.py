@@ -83,6 +83,8 @@ async def test_each_way_finds_all_wanted_tasks_once_and_in_order(shop):
     assert len(old[0]) < 200, "one request does not look at all the newer ones"
     assert await shop.found(states=[TaskState.FAILED]) == ids(lambda _, state, __: state == "FAILED")
     assert await shop.found(handlers=["celery.announce"]) == ids(lambda *row: row[:2] == ("celery.announce", "FAILED"))
+    every_announcement = await shop.found(handlers=["celery.announce"], announcements=True)
+    assert every_announcement == ids(lambda *row: row[0] == "celery.announce")
     for is_delayed in (True, False):
         found = await shop.found(states=[TaskState.WAITING], delayed=is_delayed)
         assert found == ids(lambda *row, is_delayed=is_delayed: row[1:] == ("WAITING", is_delayed))

@@ -1,0 +1,237 @@
+"""Find the unfinished flows that no live task leads to.
+
+The joins are read before and after the search for their tasks, and only one that has not changed in between is stalled.
+A search that reaches one of its bounds decides nothing: the flows that are left count as unchecked.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from orbit.mysql.errors import DatabaseError
+from orbit.protocol.celery import ID_LABEL, status_of
+from orbit.protocol.http.search import FOUND_MAX, SearchTasks
+from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
+from orbit.sdk import OrbitError
+from orbit.sdk.dashboard import search_tasks
+from orbit.sdk.task_ids import has_orbit_form
+from receiver.explanations import sentence
+from receiver.flows import joins
+from receiver.flows.decision import CHORD, PENDING, Join, State
+from receiver.flows.reading import JOINS, Flow, Flows
+from receiver.flows.results import stored_id
+from receiver.inbox.access import Rows, sql
+from receiver.inbox.statements import SELECT_SCOPES
+from receiver.observe.stalls.live import LiveTasks, TooMany
+from receiver.observe.stalls.messages import is_searchable, messages_of
+from receiver.outbox.request import NO_QUEUE, valid_time
+from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.protocol.http.search import FoundTask
+    from orbit.sdk import OrbitClient
+
+SEARCHED: Final = 20_000
+SEARCHED_BRIEFLY: Final = 2000
+"""`status` reads at most so many joins and live tasks, and a page, which renews itself, fewer."""
+SEARCH_S: Final = 20.0
+
+_UNREADABLE: Final = (
+    "the messages of some live tasks cannot be searched, for example because they are compressed, or because this"
+    " process lacks their encryption key"
+)
+
+OPEN_JOINS: Final = sql(
+    "SELECT j.*, o.created_at FROM"
+    f" (SELECT {joins.COLUMNS} FROM receiver_joins FORCE INDEX (by_state) WHERE state = $state"
+    " ORDER BY changed_at LIMIT $most) AS j LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = 'blocked'"
+)
+AWAITED: Final = sql(
+    "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
+    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
+    f" FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id AND m.run = j.run AND m.state = '{PENDING}'"
+    " ORDER BY m.member_id LIMIT 1)"
+    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND o.state = 'submitted' AND o.reason IS NULL"
+    " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"
+)
+"""The first pending member of each task with `after`, if its result must come from Orbit. One member is enough: either
+it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
+HAS_POSITION: Final = sql(
+    "SELECT 1 FROM receiver_members FORCE INDEX (PRIMARY)"
+    " WHERE join_id = $id AND run = $run AND position = $position LIMIT 1"
+)
+HAS_ENDED: Final = sql(
+    f"SELECT 1 FROM receiver_members WHERE join_id = $id AND member_id = $member AND run = $run"
+    f" AND state <> '{PENDING}'"
+)
+
+
+class Stalled(NamedTuple):
+    """A flow that no live task leads to.
+
+    `member` is Celery's id of a task that has raised Ignore, or the key of a task whose result will not come.
+    Outside of a transaction, a chord's members are sent one by one, and no row says whether the sender is still alive.
+    So a chord `may_be_sending` unless its rows show more.
+    """
+
+    flow: Flow
+    member: str | None = None
+    may_be_sending: bool = False
+
+
+class Stalls(NamedTuple):
+    """The `stalled` flows, the oldest first, and why some others are `unchecked`. Only the first few are described."""
+
+    stalled: Sequence[Stalled] = ()
+    unchecked: str | None = None
+
+
+class StallCheck:
+    """One check of the flows of the client's queue."""
+
+    def __init__(self, client: OrbitClient, lanes: Lane | LanePool, subscription_id: str, *, most: int) -> None:
+        self._client = client
+        self._subscription_id = subscription_id
+        self._most = most
+        self._queue_id = client.credentials.queue_id
+        self._rows = Rows(lanes, {"queue_id": self._queue_id}, CALL_S)
+        self._flows = Flows(lanes, self._queue_id)
+        self._outbox = Outbox(lanes, self._queue_id)
+        self._unchecked: str | None = None
+
+    async def run(self, within_s: float = SEARCH_S) -> Stalls:
+        """Return what was found in this time. Safe to cancel."""
+        stalled: list[Stalled] = []
+        try:
+            async with asyncio.timeout(within_s):
+                sent_at = await self._open_joins()
+                stalled += await self._stalled_tasks([join for join in sent_at if not join.is_chord])
+                if chords := [join for join in sent_at if join.is_chord]:
+                    stalled += await self._stalled_chords(chords, min(sent_at[join] for join in chords))
+        except TooMany:
+            self._unchecked = f"more than {self._most:,} tasks are unfinished"
+        except TimeoutError:
+            self._unchecked = "the search for their tasks takes too long"
+        except (OrbitError, DatabaseError) as error:
+            self._unchecked = sentence(error)
+        return Stalls(tuple(stalled), self._unchecked)
+
+    async def _open_joins(self) -> dict[Join, datetime]:
+        """A held task with `after` is a problem anyway. A held chord needs its other members to call its errback."""
+        # With several queues in one database, a row that names none can belong to any.
+        queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
+        sent_at = {}
+        for state in (State.WAITING, State.HELD):
+            rows = await self._rows.fetch(OPEN_JOINS, state=state.value, most=self._most + 1)
+            if len(rows) > self._most:
+                self._unchecked = f"more than {self._most:,} flows are unfinished"
+            for *columns, created_at in rows:
+                join = Join._make(columns)
+                if created_at and join.queue_id in queues and (join.is_chord or state is State.WAITING):
+                    sent_at[join] = valid_time(created_at)
+        return sent_at
+
+    async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[Stalled]:
+        if not waiting:
+            return []
+        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id] or [""]
+        members: dict[str, str] = {}
+        for start in range(0, len(waiting), FOUND_MAX):
+            ids = [join.id for join in waiting[start : start + FOUND_MAX]]
+            awaited = await self._rows.fetch(AWAITED, ids=ids, names=names)
+            if dead := await self._without_result({task_id for _, _, task_id in awaited if task_id}):
+                # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
+                awaited = await self._rows.fetch(AWAITED, ids=ids, names=names)
+                members |= {join_id: key for join_id, key, task_id in awaited if task_id in dead}
+        flows = await self._unchanged([join for join in waiting if join.id in members])
+        return [Stalled(flow, members[flow.join.id]) for flow in flows]
+
+    async def _without_result(self, task_ids: set[str]) -> set[str]:
+        """Return the tasks for which Orbit will deliver no further result."""
+        if not (valid := sorted(filter(has_orbit_form, task_ids))):
+            return task_ids
+        search = SearchTasks(subscription_id=self._subscription_id, task_ids=valid, limit=FOUND_MAX)
+        found = await search_tasks(self._client, search)
+        return task_ids - {run.task.task_id for run in found.tasks if _is_live(run)}
+
+    async def _stalled_chords(self, chords: Sequence[Join], since: datetime) -> list[Stalled]:
+        left = {join.id.removeprefix(CHORD): join for join in chords}
+        has_messages = has_unreadable = False
+        live = LiveTasks(self._client, self._subscription_id, self._rows, self._most)
+        async with aclosing(live.keys(since)) as pages:
+            async for keys in pages:
+                async for _, message in messages_of(self._rows, keys):
+                    has_messages = True
+                    has_unreadable |= not message.is_whole
+                    for chord in message.leads_to(left):
+                        del left[chord]
+                if not left:
+                    return []
+        flows = []
+        for flow in await self._unchanged(list(left.values())):
+            if has_unreadable or (has_messages and not is_searchable(flow.chord or "")):
+                self._unchecked = _UNREADABLE
+            else:
+                flows.append(flow)
+        return await self._explained(flows) if flows else []
+
+    async def _unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
+        rows = await self._rows.fetch(JOINS, ids=[join.id for join in suspects[:MOST]])
+        current = {Join._make(row) for row in rows}
+        return await self._flows.first_described([Flow(join) for join in suspects if join in current], NAMED)
+
+    async def _explained(self, chords: Sequence[Flow]) -> list[Stalled]:
+        ignored = await self._ignored_members([flow.join for flow in chords[:NAMED]])
+        stalled = []
+        for flow in chords[:NAMED]:
+            join, member = flow.join, ignored.get(flow.join.id)
+            # Celery writes the size just before it sends the last member.
+            is_certain = join.size is not None and (
+                member or await self._rows.fetch(HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
+            )
+            stalled.append(Stalled(flow, member, may_be_sending=not is_certain))
+        return [*stalled, *(Stalled(flow, may_be_sending=True) for flow in chords[NAMED:])]
+
+    async def _ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
+        """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""
+        left = {join.id.removeprefix(CHORD): join for join in chords}
+        found: dict[str, str] = {}
+        search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
+        for _ in range(self._most // FOUND_MAX):
+            page = await search_tasks(self._client, search)
+            ids = {run.task.key: run.task.labels[ID_LABEL] for run in page.tasks if run.task.key and _is_ignored(run)}
+            leads = {key: message.leads_to(left) async for key, message in messages_of(self._rows, list(ids))}
+            for key, member in ids.items():
+                for chord in leads.get(key, set()) & left.keys():
+                    join = left[chord]
+                    if not await self._rows.fetch(HAS_ENDED, id=join.id, run=join.run, member=stored_id(member)):
+                        found[left.pop(chord).id] = member
+            if not (left and page.next):
+                break
+            search = replace(search, after=page.next)
+        return found
+
+
+def _is_live(run: FoundTask) -> bool:
+    if run.task.state not in OVER or run.task.retried is True:
+        return True
+    delivery = run.delivery or None
+    return delivery is not None and delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
+
+
+def _is_ignored(run: FoundTask) -> bool:
+    task = run.task
+    return status_of(task.state, task.error_code) == "IGNORED" and not run.replaced and ID_LABEL in task.labels

@@ -1,0 +1,79 @@
+"""Find the failing tasks that we run for Celery, such as the one that sends a chord's callback.
+
+The lists leave these tasks out until they have used up their attempts, which takes a long time.
+"""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
+
+from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.http.search import FOUND_MAX, SearchTasks
+from orbit.protocol.http.tasks import OVER, TaskState
+from orbit.sdk import HTTPError
+from orbit.sdk.dashboard import search_tasks
+from receiver.outbox.rows import MOST, NAMED
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.protocol.http.history import AttemptRecord
+    from orbit.protocol.http.search import FoundTask
+    from orbit.sdk import OrbitClient
+
+
+class Failing(NamedTuple):
+    """An internal task, and the cause of its last failure."""
+
+    run: FoundTask
+    cause: str
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it gets no further attempt."""
+        return self.run.task.state in OVER
+
+
+async def failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[Failing]:
+    """Return the newest that keep failing, and that have failed for good. Raises OrbitError. Safe to cancel."""
+    search = SearchTasks(
+        subscription_id=subscription_id, handlers=sorted(ANNOUNCEMENTS), announcements=True, limit=NAMED
+    )
+    try:
+        ended = await search_tasks(client, replace(search, states=[TaskState.FAILED, TaskState.NEEDS_REVIEW]))
+    except HTTPError as error:
+        # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
+        if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
+            return []
+        raise
+    failing = []
+    for run in await _repeated(client, search):
+        page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
+        if cause := repeated_failure(page.attempts):
+            failing.append(Failing(run, cause))
+    return [*failing, *(Failing(run, run.task.cause or "unknown") for run in ended.tasks)]
+
+
+async def _repeated(client: OrbitClient, search: SearchTasks) -> list[FoundTask]:
+    """Return the unfinished tasks that have needed the most attempts."""
+    search = replace(search, states=[TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING], limit=FOUND_MAX)
+    runs: dict[str, FoundTask] = {}
+    for _ in range(MOST // FOUND_MAX):
+        page = await search_tasks(client, search)
+        runs |= {run.task.task_id: run for run in page.tasks if run.task.attempt_count > 1}
+        if not page.next:
+            break
+        search = replace(search, after=page.next)
+    unfinished = [run for run in runs.values() if run.task.state not in OVER]
+    return sorted(unfinished, key=lambda run: -run.task.attempt_count)[:NAMED]
+
+
+def repeated_failure(attempts: Sequence[AttemptRecord]) -> str | None:
+    """Return the last error code if a task has failed, and its retry has too. A deploy can cost one attempt. No I/O."""
+    match [attempt for attempt in attempts if attempt.started_at and attempt.ended_at]:
+        case [_, *_, last] if last.outcome != "SUCCEEDED":
+            return last.error_code or last.outcome or None
+    return None

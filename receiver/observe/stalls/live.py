@@ -1,0 +1,110 @@
+"""List the keys of Celery's live tasks, while workers go on.
+
+A task moves from the outbox to Orbit, and from there to a delivery. The transaction that stores its result writes its
+successors to the outbox. No snapshot covers all these places, so they are read in the direction in which tasks move.
+The outbox comes last, together with every row that has left it since the search began. So a task that was live at the
+start is listed, or one of its successors is, or it has ended without any.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
+from orbit.protocol.http.tasks import DeliveryState, TaskState
+from receiver.inbox.access import sql
+from receiver.inbox.event_sql import NOW
+from receiver.observe.find import Told
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+
+    from orbit.sdk import OrbitClient
+    from receiver.inbox.access import Rows
+
+_PAGE: Final = 100
+_KEYS: Final = (
+    "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
+)
+IN_OUTBOX: Final = sql(
+    f"({_KEYS} AND state IN ('waiting', 'refused') LIMIT $most)"
+    f" UNION ALL ({_KEYS} AND state = 'submitted' AND due_at >= $since LIMIT $most)"
+)
+"""A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
+
+
+class TooMany(Exception):
+    """There are more live tasks than one search may read."""
+
+
+class LiveTasks:
+    """One search among at most `most` tasks. `rows` has the queue's id as its scope."""
+
+    def __init__(self, client: OrbitClient, subscription_id: str, rows: Rows, most: int) -> None:
+        self._client = client
+        self._subscription_id = subscription_id
+        self._rows = rows
+        self._most = most
+        self._seen: set[str] = set()
+
+    async def keys(self, likely_since: datetime) -> AsyncGenerator[list[str]]:
+        """Yield the keys in pages. Raises TooMany, OrbitError and NotCommitted. Safe to cancel.
+
+        The tasks from `likely_since` on come first, so that a caller can usually stop before it gets to old ones, such
+        as thousands of reminders with an ETA.
+        """
+        ((began_at,),) = await self._rows.fetch(NOW)
+        sources = (
+            self._in_orbit(likely_since.replace(tzinfo=UTC)),
+            self._in_deliveries(),
+            self._in_outbox(began_at),
+            # Twice, because a failed attempt moves a task or a delivery back to a state that was already read.
+            self._in_orbit(None),
+            self._in_orbit(None),
+            self._in_deliveries(),
+            self._in_deliveries(),
+            self._in_outbox(began_at),
+        )
+        for source in sources:
+            async for keys in source:
+                yield keys
+
+    def _unseen(self, names: Iterable[str]) -> set[str]:
+        unseen = set(names) - self._seen
+        self._seen |= unseen
+        if len(self._seen) > self._most:
+            raise TooMany
+        return unseen
+
+    async def _in_orbit(self, since: datetime | None) -> AsyncIterator[list[str]]:
+        for state in (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING):
+            after = None
+            while True:
+                page = await self._client.list_tasks(state, after=after, limit=_PAGE, since=since)
+                unseen = self._unseen(task.key or task.task_id for task in page.tasks)
+                keys = {task.key for task in page.tasks if task.key and task.payload_version == PAYLOAD_VERSION}
+                yield sorted(keys & unseen)
+                if not (after := page.next or None):
+                    break
+
+    async def _in_deliveries(self) -> AsyncIterator[list[str]]:
+        for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.EXPIRED):
+            after = None
+            while True:
+                page = await self._client.list_deliveries(self._subscription_id, state=state, after=after, limit=_PAGE)
+                event_ids = sorted(self._unseen(delivery.event_id for delivery in page.deliveries))
+                while event_ids:
+                    texts = (await self._client.read_events(self._subscription_id, event_ids)).texts
+                    del event_ids[: len(texts)]
+                    events = [msgspec.json.decode(text, type=Told) for text in texts if text]
+                    yield [event.key for event in events if event.key and ID_LABEL in event.labels]
+                if not (after := page.next or None):
+                    break
+
+    async def _in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
+        rows = await self._rows.fetch(IN_OUTBOX, since=since, most=self._most + 1)
+        for start in range(0, len(rows), _PAGE):
+            yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE]))

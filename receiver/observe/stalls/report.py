@@ -1,0 +1,109 @@
+"""What an operator is told about stalled flows and failing internal tasks. No I/O.
+
+What the rows prove is `urgent`, and makes `status` exit with 1. Anything else is a warning, which only changes the
+verdict.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.page.problem import Problem
+from orbit.protocol.celery import ID_LABEL
+from receiver.observe.flows import members_done, shell_arguments
+from receiver.observe.tasks.causes import meaning_of
+from receiver.outbox.rows import NAMED
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from receiver.observe.stalls.flows import Stalled, Stalls
+    from receiver.observe.stalls.internal import Failing
+
+_SECTION: Final = "Stalled flows"
+
+
+def stall_problems(stalls: Stalls) -> Iterator[Problem]:
+    """Yield a problem or a warning for each stalled flow, and a warning if some were not checked."""
+    for stalled in stalls.stalled[:NAMED]:
+        yield _chord(stalled) if stalled.flow.chord else _task(stalled)
+    if more := len(stalls.stalled[NAMED:]):
+        yield Problem(
+            source="outbox",
+            title=f"No live task leads to at least {more:,} further {'flow' if more == 1 else 'flows'}",
+            advice="For their keys, run:",
+            command="receiver status --json",
+        )
+    if stalls.unchecked:
+        yield Problem(
+            source="outbox",
+            title="Some flows could not be checked",
+            advice=f"It is not known whether a live task leads to each of them: {stalls.unchecked}.",
+            section=_SECTION,
+        )
+
+
+def _chord(stalled: Stalled) -> Problem:
+    flow = stalled.flow
+    if stalled.member:
+        reason = (
+            f"The task {stalled.member} has raised Ignore, so the chord waits until your application calls"
+            f" `mark_as_done` for it. `orbit task retry {shell_arguments(stalled.member)}` runs it again."
+        )
+    elif stalled.may_be_sending:
+        reason = (
+            "Its sender may still be sending the other members. If this stays, the sender has stopped halfway, or a"
+            " member has ended without telling the chord."
+        )
+    else:
+        reason = "A member has ended without telling the chord. If `receiver tasks` lists it, retry it."
+    return Problem(
+        source="outbox",
+        title=f"No live task leads to the chord {flow.chord}",
+        advice=f"Its callback {flow.name} ({flow.callback_id}) waits, and {members_done(flow)}. {reason}"
+        " To give the chord up, cancel its callback on the dashboard, or run:",
+        command=f"receiver outbox discard {shell_arguments(flow.join.key or '')}",
+        section=_SECTION,
+        urgent=not stalled.may_be_sending,
+    )
+
+
+def _task(stalled: Stalled) -> Problem:
+    flow, key = stalled.flow, shell_arguments(stalled.flow.join.key or "")
+    return Problem(
+        source="outbox",
+        title=f"No live task leads to the task {flow.join.key} ({flow.name})",
+        advice=f"It waits for {stalled.member}, whose result is not stored, and will not be delivered by Orbit."
+        f" `receiver outbox discard {key}` gives it up. To start it without waiting, run:",
+        command=f"receiver outbox retry {key}",
+        section=_SECTION,
+        urgent=True,
+    )
+
+
+def internal_problem(failing: Failing) -> Problem:
+    """Describe an internal task that is still being retried."""
+    reason = meaning_of(failing.cause) or "The worker's log has the details."
+    return Problem(
+        source="Orbit",
+        title=f"{_name_of(failing)} keeps failing: {failing.cause}",
+        advice="It records that task's outcome, or sends it as a chord's callback, so the flow stands still."
+        f" {reason} It is retried automatically. To give it up, with all that would follow from it, run:",
+        command=f"orbit task cancel {failing.run.task.task_id}",
+        section=_SECTION,
+        urgent=True,
+    )
+
+
+def internal_note(failing: Failing) -> str:
+    """Describe an internal task that has failed for good. The lists and the verdict have it as any failed task."""
+    return (
+        f"{_name_of(failing)} has failed: {failing.cause}. Its flow stands still."
+        f" Once the cause is fixed, run: orbit task retry {failing.run.task.task_id}"
+    )
+
+
+def _name_of(failing: Failing) -> str:
+    task, call = failing.run.task, failing.run.call
+    about = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
+    return f"The internal task {task.handler}{about}"

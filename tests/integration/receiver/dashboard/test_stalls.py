@@ -1,0 +1,212 @@
+"""`status` and the dashboard name the flows that nothing leads to, and the internal tasks that keep failing."""
+
+import asyncio
+import base64
+import os
+import threading
+
+import pytest
+from celery import chord, group
+
+from receiver.commands.status import collect
+from receiver.observe.stalls.flows import StallCheck, Stalls
+from tests.integration.receiver.dashboard.test_cost import copy_row
+from tests.integration.receiver.test_rows_examined import examined
+from tests.support.database.admin import named_rows
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
+from tests.support.receiver.troubled_jobs import charge, credit, echo, hand_over, mail, shrug, step
+
+# ruff: noqa: F811 - the fixture
+
+WORKS = "Everything works"
+KEYS = "RECEIVER_ENCRYPTION_KEYS"
+
+
+async def status(desk):
+    return await collect(desk.settings, None)
+
+
+async def check(desk, most=2000):
+    async with desk.connect() as (settings, client, lanes, _):
+        return await StallCheck(client, lanes, settings.subscription_id, most=most).run(within_s=120)
+
+
+async def until_rows(desk, query):
+    return await eventually(lambda: named_rows(desk.dsn, query))
+
+
+async def until_sent(desk):
+    waiting = "SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"
+    await eventually(lambda: named_rows(desk.dsn, waiting), lambda rows: not rows)
+
+
+def new_key():
+    return base64.urlsafe_b64encode(os.urandom(32)).decode()
+
+
+async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_given_up(desk, ran):
+    await desk.send(
+        chord([echo.s(1), shrug.s(2).set(task_id="member")], echo.s().set(task_id="repaired")),
+        chord([shrug.s(1) | echo.s()], echo.s().set(task_id="given-up")),
+        chord([chord([echo.s(1).set(countdown=3600) | echo.s()], echo.s()), echo.s(2)], echo.s()),
+    )
+    assert await check(desk) == Stalls(), "the members are still in the outbox"
+    async with desk.working():
+        found = await eventually(lambda: status(desk), lambda found: len(found["problems"]) == 2)
+        assert [flow["callback_id"] for flow in found["flows_stalled"]] == ["repaired", "given-up"]
+        page = await desk.open("./")
+        assert page.title == found["verdict"] != WORKS
+        assert all(flow["chord"] in page.text for flow in found["flows_stalled"])
+
+        assert "orbit task retry member" in found["problems"][0]
+        desk.broken.unlink()
+        async with desk.connect() as connections:
+            await connections.client.retry_task("again", (await desk.task("member")).facts.run.task.task_id)
+        assert [stalled.flow.callback_id for stalled in (await check(desk)).stalled] == ["given-up"]
+        await desk.until(repaired="succeeded")
+
+        command = found["problems"][1].rpartition("run: receiver ")[2]
+        assert (await ran.one(*command.split(), variables=desk.variables)).code == 0
+        assert (await status(desk))["verdict"] == WORKS
+
+
+@pytest.mark.medium
+async def test_an_internal_task_is_named_while_it_keeps_failing(desk):
+    await desk.send(chord([mail.s("ann")], echo.s().set(task_id="callback")))
+    # As after a restore beside a separate Orbit, the chord's task runs although its join is not complete.
+    await named_rows(desk.dsn, "UPDATE receiver_outbox SET state = 'waiting', due_at = created_at")
+    async with desk.working("-Q", "celery"):
+        (problem,) = (await eventually(lambda: status(desk), lambda found: found["problems"]))["problems"]
+        for text in (problem, (await desk.open("./")).text):
+            assert all(word in text for word in ("celery.announce", "shop.echo (callback)", "CHORD_INCOMPLETE"))
+        async with desk.connect() as connections:
+            await connections.client.cancel_task(problem.split()[-1])
+        await eventually(lambda: status(desk), lambda found: not found["problems"])
+
+
+@pytest.mark.long
+async def test_an_internal_task_without_any_worker_changes_the_verdict(desk):
+    async with desk.connect() as connections:
+        await connections.client.submit("celery.announce", {}, version="end", payload_version="celery")
+    assert (await status(desk))["verdict"] != WORKS
+
+
+@pytest.mark.long
+async def test_a_chord_that_is_still_being_sent_is_only_a_warning(desk):
+    go_on = threading.Event()
+
+    def members():
+        yield from (echo.s(number) for number in range(4))
+        go_on.wait()
+        yield echo.s(4)
+
+    async with desk.working():
+        sending = asyncio.create_task(asyncio.to_thread(lambda: chord(members(), echo.s().set(task_id="all")).delay()))
+        try:
+            found = await eventually(lambda: status(desk), lambda found: "warnings" in found)
+        finally:
+            go_on.set()
+            await sending
+        assert (found["problems"], found["verdict"] == WORKS) == ([], False)
+        await desk.until(all="succeeded")
+        assert (await status(desk))["verdict"] == WORKS
+
+
+@pytest.mark.long
+async def test_members_that_wait_for_a_queue_or_for_their_commit_are_live(desk):
+    async with desk.working():
+        await desk.press("queue?name=mail&do=pause")
+        await desk.send(
+            chord([mail.s("ann") | echo.s()], echo.s()),
+            chord([mail.s("x" * 400_000) | echo.s()], echo.s()),
+            chord([mail.s("bo").set(serializer="pickle") | echo.s()], echo.s()),
+            chord([credit.s("ann").set(task_id="body") | echo.s()], echo.s()),
+        )
+        await desk.until(body="failed")
+        await until_sent(desk)
+        assert await check(desk) == Stalls()
+
+
+@pytest.mark.long
+async def test_a_failed_chord_is_named_if_it_cannot_call_its_errback(desk):
+    await desk.send(chord([charge.s(1), shrug.s(2).set(task_id="member")], echo.s()))
+    async with desk.working():
+        (stalled,) = (await eventually(lambda: check(desk), lambda found: found.stalled)).stalled
+    assert (stalled.member, stalled.flow.join.failed) == ("member", 1)
+
+
+@pytest.mark.long
+async def test_what_cannot_be_read_is_neither_stalled_nor_healthy(desk, monkeypatch):
+    monkeypatch.setenv(KEYS, new_key())
+    await desk.send(
+        chord([echo.s(1).set(encrypted=True) | echo.s(), echo.s(2).set(encrypted=True) | echo.s()], echo.s())
+    )
+    assert await check(desk) == Stalls()
+    stalled, unchecked = await check(desk, most=1)
+    assert (list(stalled), bool(unchecked)) == ([], True)
+    monkeypatch.delenv(KEYS)
+    found = await status(desk)
+    assert (found["problems"], "flows_stalled" in found, "flows_unchecked" in found) == ([], False, True)
+
+
+@pytest.mark.long
+async def test_a_task_is_named_whose_member_will_get_no_result(desk, ran, platform_dsn):
+    await desk.commit(step.statement("fine", key="a", delay_s=3600), step.statement("fine", key="b", after=["a"]))
+    async with desk.working():
+        await until_rows(desk, "SELECT 1 FROM receiver_members")
+        (row,) = await until_rows(desk, "SELECT task_id FROM receiver_outbox WHERE state = 'submitted'")
+    assert await check(desk) == Stalls()
+    async with desk.connect() as connections:
+        await connections.client.cancel_task(row["task_id"])
+        assert await check(desk) == Stalls(), "its result is on its way"
+        delivery_id = (await desk.task("a")).facts.run.delivery.delivery_id
+        await named_rows(platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE delivery_id = %s", delivery_id)
+        await connections.client.discard_delivery(delivery_id)
+    (problem,) = (await status(desk))["problems"]
+    assert (await ran.one(*problem.rpartition("run: receiver ")[2].split(), variables=desk.variables)).code == 0
+    assert (await status(desk))["problems"] == []
+
+
+@pytest.mark.long
+async def test_finished_tasks_are_not_read(desk):
+    await desk.commit(step.statement("fine", key="a", delay_s=3600), step.statement("fine", key="b", after=["a"]))
+    await desk.send(chord([shrug.s(1)], echo.s()))
+    async with desk.working():
+        await until_rows(desk, "SELECT 1 FROM receiver_members")
+        await eventually(lambda: check(desk), lambda found: found.stalled)
+    await copy_row(desk, "receiver_outbox", "operation_key = 'a'", range(5000), operation_key="n")
+    counts = {}
+    async with examined(desk.dsn, counts, "check", (" receiver_outbox",)):
+        assert len((await check(desk)).stalled) == 1
+    assert 0 < counts["check"] < 100
+
+
+@pytest.mark.long
+async def test_a_busy_and_healthy_system_raises_no_alarm(desk, monkeypatch):
+    desk.broken.unlink()
+    desk.variables[KEYS] = new_key()
+    monkeypatch.setenv(KEYS, desk.variables[KEYS])
+
+    def members(number):
+        yield echo.s(1) | echo.s() | echo.s() | echo.s()
+        yield chord([echo.s(1) | echo.s(), echo.s(2)], echo.s()) | echo.s()
+        yield echo.s(1) | group(echo.s(), echo.s()) | echo.s() | group(echo.s(), echo.s()) | echo.s()
+        yield chord([chord([echo.s(1)], echo.s())], echo.s())
+        yield hand_over.s(1) | hand_over.s()
+        yield credit.s(f"wallet {number}") | echo.s()
+        yield echo.s(1).set(encrypted=True, countdown=1) | echo.s()
+        yield echo.s(1) | group(echo.s(), echo.s())
+
+    unfinished = "SELECT 1 FROM receiver_outbox WHERE state = 'blocked'"
+    checks = 0
+    async with desk.working():
+        for number in range(4):
+            keys = [f"{number}-{place}" for place in range(4)]
+            await desk.commit(*(step.statement("fine", key=key, after=keys[:place]) for place, key in enumerate(keys)))
+            await desk.send(*(chord([member, echo.s(0)], echo.s()) for member in members(number)))
+            async with asyncio.timeout(120):
+                while await named_rows(desk.dsn, unfinished):
+                    assert await check(desk) == Stalls()
+                    checks += 1
+    assert checks
