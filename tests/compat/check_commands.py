@@ -14,6 +14,8 @@ WITHOUT_STEPS = {
     *(f"{program} completion" for program in ("orbit", "orbit-admin", "receiver")),
     # It starts a MySQL of its own, and prints one variable on each line, so nothing has a position.
     "orbit dev",
+    # It prints only a random key, whose "=" would make it the name of a field.
+    "receiver make-key",
 }
 # For these commands, a later release has another order of fields, and holds. The changelog names them. They are still
 # compared with that release, so nothing can be added here for a change of the working tree.

@@ -15,7 +15,7 @@ ENDS = ("chain", "large", "routed", "fails", "retries", "credit", "chord")
 BLOCKED = "SELECT * FROM receiver_outbox WHERE state = 'blocked' ORDER BY operation_key"
 UNACKNOWLEDGED = "SELECT COUNT(*) FROM orbit_deliveries WHERE state <> 'ACKED'"
 
-pytestmark = pytest.mark.parametrize("release", [FIRST_EMBEDDED], indirect=True)
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("release", [FIRST_EMBEDDED], indirect=True)]
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def leave_ends(shop, names):
     return ids
 
 
-@pytest.mark.parametrize("rollbacks", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rollbacks", [1, 2])
 def test_ends_wait_during_a_rollback_and_are_applied_once_after_the_next_upgrade(release, shop, rollbacks):
     do(shop, "plain:first")
     with shop.working(TODAY, ALL_QUEUES, **BACKEND):

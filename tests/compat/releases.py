@@ -34,11 +34,13 @@ RELEASES = {
     "5107209d": Stores(platform="0043", receiver=5, window=1000),
     "42c83482": Stores(platform="0043", receiver=5, window=1000),
     "63de22ce": Stores(platform="0044", receiver=8, window=1000),
+    "f4855225": Stores(platform="0047", receiver=12, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
 FIRST_WITH_CELERY = "42c83482"
 FIRST_EMBEDDED = "63de22ce"
+FIRST_WITH_FLOWS = "f4855225"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"

@@ -383,6 +383,10 @@ def embedded(sh):
     sh("orbit task history $retries")
     sh("receiver show task $retries")
     sh("receiver status # embedded")
+    if "receiver tasks" in sh.commands:
+        sh("receiver tasks")
+        sh("orbit queue pause -Q celery")
+        sh("orbit queue resume -Q celery")
     sh("receiver quarantine resubmit --all", RECEIVER_HANDLER="embedded_shop:app")
     sh("receiver init --separate")
     sh("orbit-admin adopt # with other tables", ORBIT_MYSQL_DSN=os.environ[INBOX])

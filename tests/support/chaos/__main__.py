@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from tests.compat.releases import FIRST_EMBEDDED, since
+from tests.compat.releases import FIRST_EMBEDDED, FIRST_WITH_FLOWS, since
 from tests.support.chaos.embedded.run import chaos as embedded_chaos
 from tests.support.chaos.flows.run import chaos as flows_chaos
 from tests.support.chaos.run import chaos
@@ -26,8 +26,8 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--beside", type=click.Choice(since(FIRST_EMBEDDED)), help="A node and a receiver have this release.")
 def main(seed: int, seconds: float, only: str, handler: str, beside: str | None) -> None:
     """Run the platform and the receivers with the faults of this seed."""
-    if beside and handler.endswith("flows"):
-        raise click.UsageError(f"HANDLER={handler} cannot have BESIDE: 0.6.0 lacks our result backend and `after`")
+    if beside and beside not in since(FIRST_WITH_FLOWS) and handler.endswith("flows"):
+        raise click.UsageError(f"HANDLER={handler} needs our result backend and `after`, which BESIDE={beside} lacks")
     # The workers and the application in this process log every fault.
     for name in ("orbit", "sqlalchemy"):
         logging.getLogger(name).addHandler(logging.NullHandler())
@@ -41,7 +41,9 @@ def main(seed: int, seconds: float, only: str, handler: str, beside: str | None)
         run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only, beside=beside))
     elif handler.endswith("flows"):
         # Half of the time, because there are two such runs.
-        run = asyncio.run(flows_chaos(seed, seconds / 2, folder, say, only=only, separate=handler != "flows"))
+        run = asyncio.run(
+            flows_chaos(seed, seconds / 2, folder, say, only=only, separate=handler != "flows", beside=beside)
+        )
     else:
         run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler, beside=beside))
     say("everything has come to rest")

@@ -73,6 +73,7 @@ class FlowsRun(Run):
             "callbacks_run": sum(name in self.facts.tasks for name in callbacks),
             "flows_named": len(self.facts.named),
             **self.decisions,
+            **self.work,
             "ends_taken_back": self.ends_taken_back,
             "unconfirmed": self.unconfirmed,
             "faults_fired": f"{self.fired}/{len(self.planned)}",
@@ -92,6 +93,7 @@ async def chaos(
     separate: bool = False,
     flows: int = FLOWS,
     worker: str = f"{app.__name__}:celery",
+    beside: str | None = None,
 ) -> FlowsRun:
     """Run at least so many flows, with the faults whose names have `only`, or with none for None."""
     run = FlowsRun(plan(seed, seconds, [name for name in CATALOGUE if only is not None and only in name], EVERY_S), say)
@@ -101,7 +103,7 @@ async def chaos(
     say(f"seed {seed}, {len(run.planned)} faults planned for flows, with {orbit} Orbit:")
     for one in run.planned:
         say(f"  {one}")
-    async with FlowsWorld(folder, worker, separate=separate) as world:
+    async with FlowsWorld(folder, worker, separate=separate, beside=beside) as world:
         try:
             with patch.dict(os.environ, world.variables):  # this process sends Celery's tasks, and reads their states
                 await _everything(run, world, seed, flows)
@@ -124,6 +126,12 @@ async def _everything(run: FlowsRun, world: FlowsWorld, seed: int, flows: int) -
     run.violations |= violations(run.facts)
     run.decisions, run.ends_taken_back = person.done, len(world.ends_taken_back)
     run.unconfirmed = sum(line.message == UNCONFIRMED for line in world.told())
+    if world.release is not None:
+        done = world.release.count_work(world.members, nodes=(), workers=())
+        run.work = {name: done[name] for name in ("results_old", "results_new")}
+        idle = [f"{name}=0" for name, count in run.work.items() if not count]
+        if wrong := idle + world.release.with_wrong_code(world.members):
+            run.violations["both_versions_have_worked"] = wrong
 
 
 async def _send(run: FlowsRun, world: FlowsWorld, seed: int, flows: int) -> None:

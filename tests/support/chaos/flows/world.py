@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class FlowsWorld(EmbeddedWorld):
     """`worker` names the application. Leases are short, so that what is lost comes back soon."""
 
-    def __init__(self, folder: Path, worker: str, *, separate: bool) -> None:
-        super().__init__(folder)
+    def __init__(self, folder: Path, worker: str, *, separate: bool, beside: str | None = None) -> None:
+        super().__init__(folder, beside)
         self._worker = worker
         self.separate = separate
         self.prefix = "" if separate else "orbit_"
