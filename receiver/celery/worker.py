@@ -36,6 +36,7 @@ from receiver.celery.control.node import Node
 from receiver.celery.messages import is_exactly_once
 from receiver.celery.running import Run, seconds
 from receiver.celery.tasks import tasks_of
+from receiver.celery.versions import warn_if_untested
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -58,6 +59,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     waits_for_tasks = True
 
     def __init__(self, app: App, options: WorkOptions) -> None:
+        warn_if_untested()
         self._app = app
         celery = app.celery
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
@@ -225,7 +227,8 @@ def _add_unknown_queues(app: App) -> None:
         todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
         _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
     queues = app.celery.amqp.queues
-    for name in unknown:
+    # This includes the `queue_name` of an app's task, because a call of a Celery task can name the same queue.
+    for name in sorted(set(app.queues or ()) - queues.keys()):
         queues.add(queues.new_missing(name))
 
 

@@ -1,0 +1,109 @@
+"""The private names of libraries that the product calls, sets or overrides.
+
+Most of these libraries have no upper bound, and can drop such a name in any version. An override or an assignment
+would then lose its effect without an error.
+"""
+
+import ast
+import pkgutil
+import re
+from collections import namedtuple
+from importlib.machinery import PathFinder
+from pathlib import Path
+
+import pytest
+
+from tests.support.checkout import ROOT
+
+# By the module that defines them. Its source is read, because many of them only exist on an instance that is in use.
+OF_LIBRARIES = {
+    "aiomysql.connection": """_affected_rows _check_packet_is_eof _execute_command _get_descriptions
+        _get_server_information _host _next_seq_id _open_connection _open_unix_connection _port _read_packet
+        _read_query_result _read_rowdata_packet _reader _request_authentication _result _secure _ssl_context
+        _unix_socket _writer""",
+    "asyncio.base_events": "_default_executor",
+    "asyncio.selector_events": "_close_self_pipe _make_self_pipe _selector _ssock",
+    "asyncio.streams": "_buffer _maybe_resume_transport",
+    "billiard.process": "_identity",
+    "celery._state": "_get_active_apps get_current_worker_task",
+    "celery.backends.base": """_delete_group _forget _get_result_meta _get_task_meta_for _restore_group _save_group
+        _store_result""",
+    "celery.local": "_get_current_object",
+    "celery.utils.dispatch.signal": "_live_receivers",
+    "concurrent.futures.thread": "_threads",
+    "django.db.backends.utils": "_execute_with_wrappers",
+    "django.db.models.base": "_default_manager",
+    "django.db.models.options": "_meta",
+    "django.utils.connection": "_connections",
+    "django.utils.functional": "_proxy____cast",
+    "django_celery_beat.schedulers": "_dirty _schedule",
+    "django_tasks.base": "_return_value",
+    "kombu.transport.virtual.base": "_get _inplace_augment_message _lookup _purge",
+    "multiprocessing.process": "_identity",
+    "pymysql.connections": "_execute_command _read_packet _read_timeout _result _secure",
+    "pymysql.cursors": "_get_db _result",
+    "sqlalchemy.connectors.asyncio": "_async_soft_close",
+    "sqlalchemy.dialects.mysql.base": """_backslash_escapes _requires_alias_for_on_duplicate_key
+        _support_default_function _support_float_cast""",
+    "sqlalchemy.engine.base": "_has_events",
+    "sqlalchemy.orm.session": "_Session__binds _prepare_impl",
+    "sqlalchemy.sql.dml": "_post_values_clause",
+    "sqlalchemy.sql.selectable": "_for_update_arg",
+    "uvicorn._types": "ASGISendEvent",
+}
+# These are imported, because Python may implement them in C.
+OF_PYTHON = {
+    "_queue": "Empty SimpleQueue",
+    "asyncio": "_enter_task _get_running_loop _leave_task _set_running_loop",
+    "functools": "_lru_cache_wrapper",
+    "multiprocessing.util": "_run_after_forkers",
+    "sys": "_current_frames _getframe",
+    "typing:Protocol": "_is_protocol",
+    "warnings": "_warn_unawaited_coroutine",
+}
+MADE_PUBLIC = {"_Session__binds": "binds"}
+"""The product works with either name."""
+PUBLIC_DESPITE_THE_UNDERSCORE = {"_exit", "_name_", "_value_", *dir(namedtuple("Row", ""))}
+
+
+def defined_in(node, owner=""):
+    """Yield the names that a piece of source defines or assigns, mangled as in the class `owner`."""
+    match node:
+        case ast.ClassDef():
+            owner = node.name
+        case (
+            ast.FunctionDef(name=name)
+            | ast.AsyncFunctionDef(name=name)
+            | ast.Name(id=name, ctx=ast.Store())
+            | ast.Attribute(attr=name, ctx=ast.Store())
+        ):
+            yield f"_{owner.lstrip('_')}{name}" if name.startswith("__") else name
+    for child in ast.iter_child_nodes(node):
+        yield from defined_in(child, owner)
+
+
+def source_of(module):
+    """Nothing is imported, because Django's modules would need settings."""
+    package, *rest = module.split(".")
+    return Path(PathFinder.find_spec(package).origin).parent.joinpath(*rest).with_suffix(".py").read_text()
+
+
+@pytest.mark.parametrize("module", OF_LIBRARIES)
+def test_a_library_still_has_its_names(module):
+    defined = set(defined_in(ast.parse(source_of(module))))
+    assert [name for name in OF_LIBRARIES[module].split() if defined.isdisjoint({name, MADE_PUBLIC.get(name)})] == []
+
+
+@pytest.mark.parametrize("owner", OF_PYTHON)
+def test_python_still_has_its_names(owner):
+    assert set(OF_PYTHON[owner].split()) - set(dir(pkgutil.resolve_name(owner))) == set()
+
+
+def test_each_private_attribute_that_the_product_does_not_define_is_listed():
+    """An override or an assignment looks like a name of our own, so its author must add it to the list."""
+    source = "".join(path.read_text() for package in ("orbit", "receiver") for path in (ROOT / package).rglob("*.py"))
+    used = set(re.findall(r"\.(_[A-Za-z]\w*)\b(?! import)", source))
+    targets = " ".join(line.rpartition(" = ")[0] for line in source.splitlines())
+    ours = {*re.findall(r"def (_\w+)", source), *re.findall(r"  (_\w+): ", source), *re.findall(r"\b_\w+", targets)}
+    listed = " ".join([*OF_LIBRARIES.values(), *OF_PYTHON.values()]).split()
+    assert used - ours - set(listed) - PUBLIC_DESPITE_THE_UNDERSCORE == set()
