@@ -62,8 +62,8 @@ test: $(installed) ## Run the tests on a real MySQL, four files at a time
 	@pytest $(parallel) -m 'not medium and not long'
 
 .PHONY: test-medium
-test-medium: $(installed) ## Run the slower tests that guard a promise; needs redis-server and mysqldump
-	@pytest $(parallel) -m medium
+test-medium: $(installed) ## Run the slower tests that guard a promise; needs redis-server, mysqldump and gcc
+	@pytest $(parallel) -m medium $$(python -m tests.support.promises)
 
 .PHONY: test-long
 test-long: $(installed) ## Run the tests that take too long for `.ci/run`
@@ -94,7 +94,7 @@ compat: $(installed) .cache/django-newest/.installed ## Check that the programs 
 # One run, so that both share their MySQL servers and keep all cores busy. The slow files come first.
 .PHONY: test-quick-checks
 test-quick-checks: prepare ## Check the newest release's programs, the data of all releases, and Django's plugins
-	@$(checks) -m 'not long' $(plugins) tests/compat/check_upgrade.py $(compat)
+	@$(checks) -m 'medium or not long' $(plugins) tests/compat/check_open_flows.py tests/compat/check_upgrade.py $(compat)
 
 .PHONY: prepare
 prepare: .cache/django-newest/.installed .cache/plugins/.installed mysql
@@ -226,8 +226,8 @@ SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
 BESIDE ?=
-# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers, which cannot run flows.
-HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(BESIDE),,flows separate-flows))
+# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows.
+HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows))
 
 .PHONY: chaos
 chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes BESIDE=f4855225

@@ -30,6 +30,7 @@ pytest_plugins = (
     "tests.support.platform.nodes",  # node, credentials, api
     "tests.support.platform.spans",  # spans
     "tests.support.processes.sandbox_runs",  # runs
+    "tests.support.promises",
     "tests.support.receiver.bench",  # receiver
 )
 
