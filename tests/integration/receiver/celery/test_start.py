@@ -46,4 +46,4 @@ async def test_only_a_newer_series_of_celery_gets_a_warning(variables, tmp_path,
 async def test_a_call_can_name_a_queue_that_only_a_task_of_the_app_declares(variables, shop, tmp_path):
     await to_thread(jobs.add.apply_async, (1, 2), queue="letters")
     async with working(variables | extended_app(tmp_path, TASK_OF_THE_APP), "--queues", "letters"):
-        assert await eventually(lambda: ends(shop)) == [("jobs.add", "SUCCEEDED")]
+        assert await eventually(lambda: ends(shop)) == [("celery.other-queue", "SUCCEEDED")]
