@@ -33,6 +33,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Append a generated reference to its introduction."""
     if render := GENERATED.get(page.file.src_uri):
-        page.meta["search"] = {"boost": 0.5}  # so that hundreds of short entries do not bury the guides
+        page.meta["search"] = {"boost": 0.01}  # so that hundreds of short entries do not bury the guides
         return f"{markdown}\n\n{render()}"
     return pages.indent_lists(markdown)
