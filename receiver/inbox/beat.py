@@ -72,7 +72,7 @@ class BeatEntry(NamedTuple):
     last_run_at: datetime | None
     runs: int
     error: str | None
-    """The class of the exception, if the last run could not be sent."""
+    """The class of the exception, if the last run could not be sent, or what keeps the entry from running."""
 
 
 def lease_of(value: str, renewed_at: datetime, now: datetime) -> Lease:

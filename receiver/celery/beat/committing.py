@@ -6,11 +6,14 @@ which sends the task and only logs an exception. So the transaction surrounds `a
 
 from __future__ import annotations
 
+import heapq
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
-from celery.beat import Scheduler, SchedulingError
+import pymysql
+from celery.beat import Scheduler, SchedulingError, event_t
+from celery.schedules import schedstate
 
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
@@ -24,6 +27,12 @@ if TYPE_CHECKING:
 
     from receiver.celery.beat.connections import Writer
     from receiver.celery.beat.entries import Row
+
+AGAIN_S: Final = 1.0
+"""How soon the scheduler looks again at a row that another transaction holds."""
+
+_PRIORITY: Final = 5
+"""Celery gives this to every entry in its heap."""
 
 _log: Final = get_logger(__name__)
 
@@ -56,8 +65,18 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
     """How long the row of an entry that was removed is kept."""
 
     _reserved: Run | None = None
+    _put_off: Any = None
     _is_sending = False
     _send_error: BaseException | None = None
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self._obstacles: dict[str, str | None] = {}
+        """What `receiver_beat` says keeps each entry from running, by its id."""
+        super().__init__(*arguments, **options)
+
+    def _is_held(self, _entry: Any) -> bool:
+        """Whether a run of an entry would have to wait for a transaction of the application."""
+        return False
 
     def _transaction_of(self, run: Run) -> AbstractContextManager[Writer]:
         """Return the transaction for a run."""
@@ -74,8 +93,41 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Send at most one due run, and return the seconds until the next call."""
         pause_s = super().tick(*arguments, **options)
+        put_off, self._put_off = self._put_off, None
+        if put_off is not None and self._heap and self._heap[0] is put_off:
+            # Before 5.7, Celery leaves an entry that is not due at the top, where it hides all others.
+            heapq.heapreplace(self._heap, put_off._replace(time=self._when(put_off.entry, AGAIN_S)))
+            pause_s = min(pause_s, AGAIN_S) if self._heap[0].entry is put_off.entry else 0
         self.turn.ticked(max(pause_s or 0, 0))
         return pause_s
+
+    def is_due(self, entry: Any) -> Any:
+        """Put an entry off while it cannot run, and let its row say why. Celery would only log an exception."""
+        obstacle = None
+        try:
+            state = super().is_due(entry)
+            if state[0] and self._is_held(entry):
+                obstacle, state = entries.HELD, schedstate(is_due=False, next=AGAIN_S)
+        except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
+            if may_pass(error):
+                self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
+            obstacle, state = entries.invalid(error), schedstate(is_due=False, next=self.max_interval)
+        if obstacle is not None and self._heap:
+            self._put_off = self._heap[0]
+        self._note_obstacle(entry.name, obstacle)
+        return state
+
+    def _note_obstacle(self, name: str, obstacle: str | None) -> None:
+        if obstacle == self._obstacles.get(entries.id_of(name)):
+            return
+        try:
+            with self._in_charge(own_transaction()) as writer:
+                entries.set_error(writer, self.turn.scope, name, obstacle)
+        except pymysql.MySQLError as error:
+            self.turn.end(f"the database has not stored the state of an entry: {class_name(error)}")
+        self._obstacles[entries.id_of(name)] = obstacle
+        if obstacle is not None:
+            _log.warning("scheduled task cannot run", entry=entries.shown_name(name), reason=obstacle)
 
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
         """Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`."""
@@ -86,7 +138,20 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         with self._in_charge(own_transaction()) as writer:
             entries.replace_all(writer, scope, stored, wanted)
             entries.delete_forgotten(writer, scope, self.remember_s)
-        super().populate_heap(*arguments, **options)
+        for row in wanted:
+            if row.error and row.error != self._obstacles.get(row.entry_id):
+                _log.warning("scheduled task cannot run", entry=row.name, reason=row.error)
+        self._obstacles = {row.entry_id: row.error for row in wanted}
+        try:
+            super().populate_heap(*arguments, **options)
+        except Exception:  # before 5.7, Celery gives up at the first entry that has no next run
+            if not any(self._obstacles.values()):
+                raise
+            self._heap = sorted(map(self._event_for, self.schedule.values()))
+
+    def _event_for(self, entry: Any) -> Any:
+        is_due, pause_s = self.is_due(entry)
+        return event_t(self._when(entry, 0 if is_due else pause_s), _PRIORITY, entry)
 
     def reserve(self, entry: Any) -> Any:
         """Advance an entry in memory."""

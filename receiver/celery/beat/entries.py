@@ -11,11 +11,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import pymysql
 
 from orbit.mysql.errors import TABLE_DENIED
+from orbit.runtime.exceptions import class_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from receiver.celery.beat.connections import Writer
+
+_OBSTACLE: Final = "the entry "
+"""Begins an `error` that lasts as long as its cause. Any other is the class of the exception of the last run."""
+HELD: Final = f"{_OBSTACLE}is locked by another transaction"
 
 _TEXT_LENGTH: Final = 255
 _ARGUMENTS: Final = re.compile(r"(?<=\w)\(.*", re.DOTALL)
@@ -34,6 +39,7 @@ _WRITE: Final = (
     " %(runs)s, %(error)s) AS new ON DUPLICATE KEY UPDATE name = new.name, task = new.task, schedule = new.schedule,"
     " last_run_at = new.last_run_at, runs = new.runs, error = new.error, removed_at = NULL"
 )
+_SET_ERROR: Final = f"UPDATE receiver_beat SET error = %(error)s WHERE {_ENTRY}"
 _MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) WHERE {_ENTRY}"
 _DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_FORGOTTEN} LIMIT 1000"
 
@@ -69,6 +75,11 @@ def row_of(name: str, task: str, schedule: object, last_run_at: datetime, runs: 
     return Row(id_of(name), shown_name(name), _fitting(str(task)), _fitting(described), last_run_at, runs)
 
 
+def invalid(error: Exception) -> str:
+    """Return the `error` of an entry whose next run cannot be calculated, such as one for 31 April."""
+    return _fitting(f"{_OBSTACLE}has no next run ({class_name(error)})")
+
+
 def _fitting(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()[:_TEXT_LENGTH]
 
@@ -90,12 +101,18 @@ def write(writer: Writer, scope: Mapping[str, str], row: Row) -> None:
     writer.execute(_WRITE, {**scope, **row._asdict()})
 
 
+def set_error(writer: Writer, scope: Mapping[str, str], name: str, error: str | None) -> None:
+    """Change only the error of an entry."""
+    writer.execute(_SET_ERROR, {**scope, "entry_id": id_of(name), "error": error})
+
+
 def replace_all(writer: Writer, scope: Mapping[str, str], stored: Mapping[str, Row], wanted: Iterable[Row]) -> None:
-    """Make the table have the `wanted` rows, and mark all others as removed. An entry keeps its last error."""
+    """Make the table have the `wanted` rows, and mark all others as removed. A run's error is kept."""
     left = dict(stored)
     for row in wanted:
         before = left.pop(row.entry_id, None)
-        after = row._replace(error=before.error if before else None)
+        of_run = before.error if before and before.error and not before.error.startswith(_OBSTACLE) else None
+        after = row._replace(error=row.error or of_run)
         if after != before:
             write(writer, scope, after)
     for row in left.values():

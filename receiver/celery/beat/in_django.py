@@ -9,13 +9,16 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from celery.utils.time import maybe_make_aware
 from django.db import connections, router, transaction
 from django.db.backends.signals import connection_created
 from django.db.models.signals import post_save
+from kombu.utils import json
 
 from receiver.celery.beat import entries
 from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.connections import SET_SILENCE, SILENCE_S
+from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.inbox.beat import MOST_ENTRIES
@@ -60,6 +63,9 @@ class InDjango(Committing):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._using = router.db_for_write(self.Model)
+        self._unwritten: dict[str, Any] = {}
+        """The entries of `beat_schedule` that could not be written into the table yet."""
+        self.Entry: Any = type(self.Entry.__name__, (PatientEntry, self.Entry), {"can_save": self._can_save})
         connection_created.connect(self._limit_silence)
         super().__init__(*arguments, **options)
 
@@ -71,13 +77,39 @@ class InDjango(Committing):
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Close the connection before a long pause, in which MySQL would end it."""
+        if self._unwritten:
+            self._write_unwritten()
         pause_s = super().tick(*arguments, **options)
         if (pause_s or 0) > SILENCE_S / 2:
             connections[self._using].close()
         return pause_s
 
+    def _is_held(self, entry: Any) -> bool:
+        return is_held(self._rows().filter(pk=entry.model.pk))
+
+    def _can_save(self, name: str) -> bool:
+        """Unlike a run, a change of an entry also writes the one row that has the time of the last change."""
+        changes = self.Changes.objects.using(self._using)
+        return not (is_held(changes) or is_held(self._rows().filter(name=name)))
+
     def setup_schedule(self) -> None:
-        """Write `beat_schedule` into the table, but let an entry that has never run keep the time from which it counts.
+        """Write `beat_schedule` into the table."""
+        with self._keeping_dates():
+            super().setup_schedule()
+
+    def update_from_dict(self, mapping: Mapping[str, Any]) -> None:
+        """Leave an entry to a later step if writing it would have to wait."""
+        free = {name: fields for name, fields in mapping.items() if self._can_save(name)}
+        self._unwritten = {name: fields for name, fields in {**self._unwritten, **mapping}.items() if name not in free}
+        super().update_from_dict(free)
+
+    def _write_unwritten(self) -> None:
+        with self._keeping_dates():
+            self.update_from_dict(self._unwritten)
+
+    @contextmanager
+    def _keeping_dates(self) -> Iterator[None]:
+        """Let an entry of `beat_schedule` that has never run keep the time from which it counts.
 
         That time is its `date_changed`. So each turn would put its first run off, or skip one that has just become due.
         """
@@ -85,7 +117,7 @@ class InDjango(Committing):
         keep = partial(self._keep_date_changed, {model.pk: model for model in waiting})
         post_save.connect(keep, sender=self.Model)
         try:
-            super().setup_schedule()
+            yield
         finally:
             post_save.disconnect(keep, sender=self.Model)
 
@@ -120,6 +152,9 @@ class InDjango(Committing):
         if models:
             with self._in_charge(self._atomic()):
                 for model in models:
+                    if is_held(self._rows().filter(pk=model.pk)):
+                        self._dirty.add(model.name)
+                        continue
                     taken_back = self._rows().filter(pk=model.pk, total_run_count__lt=model.total_run_count)
                     taken_back.update(last_run_at=model.last_run_at, total_run_count=model.total_run_count)
 
@@ -147,7 +182,19 @@ class InDjango(Committing):
     def _load_rows(self, _stored: Mapping[str, Row]) -> Iterator[Row]:
         """The scheduler itself only loads the entries that can be due within the next hours."""
         related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
-        return map(_row_of, self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MOST_ENTRIES])
+        for model in self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MOST_ENTRIES]:
+            yield _row_of(model)._replace(error=self._obstacle_of(model))
+
+    def _obstacle_of(self, model: Any) -> str | None:
+        """The scheduler silently leaves out an entry whose crontab or headers it cannot parse."""
+        try:
+            json.loads(model.headers or "{}")
+            model.schedule.is_due(
+                maybe_make_aware(model.last_run_at or model.date_changed).astimezone(self.app.timezone)
+            )
+        except Exception as error:  # noqa: BLE001 - a row can have any text
+            return entries.invalid(error)
+        return None
 
     def _rows(self) -> Any:
         """A replica could lack the last run."""

@@ -61,7 +61,15 @@ class InTable(Committing):
                 zone = entry.default_now().tzinfo
                 entry.last_run_at = row.last_run_at.replace(tzinfo=UTC).astimezone(zone) if zone else row.last_run_at
                 entry.total_run_count = row.runs
-            yield _row_of(entry)
+            yield _row_of(entry)._replace(error=_obstacle_of(entry))
+
+
+def _obstacle_of(entry: Any) -> str | None:
+    try:
+        entry.is_due()
+    except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
+        return entries.invalid(error)
+    return None
 
 
 def _row_of(entry: Any) -> Row:

@@ -8,6 +8,7 @@ import time
 from ast import literal_eval
 
 from celery import Celery, beat, chord, signals
+from celery.schedules import crontab
 
 from tests.support.receiver.beat_faults import happens
 
@@ -34,11 +35,15 @@ def hourly():
     pass
 
 
+APRIL_31 = crontab(month_of_year=4)
+APRIL_31.day_of_month = {31}  # since 5.7, Celery's constructor refuses this date
+
 ENTRIES = {
     "often": {"task": "jobs.often", "schedule": EVERY_S},
     "apart": {"task": "jobs.apart", "schedule": EVERY_S},
     "hourly": {"task": "jobs.hourly", "schedule": 3600},
     "secret": {"task": "jobs.often", "schedule": EVERY_S, "args": [SECRET]},
+    "april-31": {"task": "jobs.hourly", "schedule": APRIL_31},
     "unsendable": {"task": "jobs.often", "schedule": EVERY_S, "args": [object()]},
 }
 CHOSEN = os.environ.get("BEAT_JOBS_ENTRIES", "").split()

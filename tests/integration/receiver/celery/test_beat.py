@@ -238,3 +238,11 @@ async def test_only_a_worker_with_beat_needs_the_table(team):
     finally:
         await team.sql("RENAME TABLE away TO receiver_beat")
     assert "receiver_beat" in " ".join(worker.noise)
+
+
+async def test_an_entry_without_a_next_run_shows_its_error_and_blocks_no_other(team):
+    async with team.worker("april-31 often") as worker:
+        await team.goes_on()
+        (line,) = await worker.logged(message("scheduled task cannot run"))
+    assert line["entry"] == "april-31"
+    assert "RuntimeError" in (await team.entries())["april-31"]["error"]

@@ -1,12 +1,14 @@
 """`receiver work --beat` with Django, django-celery-beat and an embedded Orbit."""
 
 import json
+from asyncio import to_thread
 from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
 
-from tests.support.database.admin import named_rows
+from tests.support.database.admin import named_rows, session
+from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.beat_observer import GAVE_UP, Observer, stop
@@ -188,3 +190,73 @@ async def test_turns_send_at_the_times_of_one_celery_beat_when_the_clocks_go_for
     for of_celery_beat, in_turns in json.loads(line.removeprefix("found ")):
         assert {"three", "half-hourly", "interval"} <= {name for name, _ in of_celery_beat}
         assert in_turns == of_celery_beat
+
+
+HOLD = "UPDATE django_celery_beat_periodictask SET description = 'held' WHERE name = %s"
+NOTE_CHANGE = "UPDATE django_celery_beat_periodictasks SET last_update = UTC_TIMESTAMP(6)"
+ADD_TROUBLED_ENTRIES = """
+from datetime import timedelta
+from django.utils import timezone
+from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask
+add, every, now = PeriodicTask.objects.create, IntervalSchedule.objects.create, timezone.now()
+add(name="often", task="note", args='["often"]', interval=every(every=1, period="seconds"))
+add(name="hourly", task="large", args="[2]", interval=every(every=1, period="hours"), last_run_at=now - timedelta(1))
+add(name="once", task="slow", args='["once"]', clocked=ClockedSchedule.objects.create(clocked_time=now), one_off=True)
+far = {"hour": (now.hour + 12) % 24, "timezone": "UTC"}
+add(name="april", task="april", crontab=CrontabSchedule.objects.create(day_of_month=31, month_of_year=4, **far))
+add(name="unparsable", task="unparsable", crontab=CrontabSchedule.objects.create(minute=61))
+"""
+
+
+@pytest.mark.medium
+async def test_entries_that_are_locked_or_invalid_show_their_errors_and_block_no_other(team):
+    async def failing():
+        return {name for name, row in (await team.entries()).items() if row["error"]}
+
+    team.site.let_go()
+    await team.site.run(ADD_TROUBLED_ENTRIES)
+    async with session(team.site.dsn) as application:
+        await application.sql("BEGIN")
+        await application.sql(HOLD, "hourly")
+        await application.sql(NOTE_CHANGE)  # as `save()` does
+        async with team.worker() as worker:
+            await eventually(lambda: team.runs("once"))
+            await team.goes_on()
+            assert (await failing(), await team.runs("hourly")) == ({"hourly", "april", "unparsable"}, 0)
+
+            await application.sql("UPDATE django_celery_beat_crontabschedule SET day_of_month = 30")
+            await application.sql("COMMIT")
+            await eventually(failing, lambda names: names == {"unparsable"})
+            await eventually(lambda: team.own_row("once"), lambda row: not row["enabled"])
+            await eventually(lambda: team.own_row("hourly"), lambda row: row["args"] == "[1]")
+            await team.goes_on()
+    assert await team.runs("hourly") == 1
+    assert len(await team.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'slow'")) == 1
+    assert not any(map(GAVE_UP, worker.log))
+
+
+async def test_an_entry_that_is_locked_after_a_run_blocks_no_other_when_the_table_changes(team):
+    held = {"task": "large", "schedule": 2, "args": [1]}
+    team.site.settings["CELERY_BEAT_SCHEDULE"] = SETTINGS["CELERY_BEAT_SCHEDULE"] | {"held": held}
+    async with team.worker() as worker, session(team.site.dsn) as application:
+        await eventually(lambda: team.runs("held"))
+        await application.sql("BEGIN")
+        await application.sql(HOLD, "held")
+        await worker.logged(message("scheduled task cannot run"))
+        await team.sql(NOTE_CHANGE)
+        await team.goes_on()
+        await application.sql("ROLLBACK")
+        await team.goes_on("held")
+    assert not any(map(GAVE_UP, worker.log))
+
+
+@pytest.mark.medium
+async def test_an_encrypted_entry_stays_encrypted_in_what_its_task_sends_after_the_commit(team):
+    secret = "correct-horse-battery-staple"
+    entry = {"task": "passing_on", "schedule": 1, "args": [secret], "options": {"encrypted": True}}
+    team.site.settings |= {"CELERY_BEAT_SCHEDULE": {"secret": entry}, "RECEIVER_ENCRYPTION_KEYS": [OLD_KEY]}
+    team.site.settings["CELERY_IMPORTS"] = [f"{PACKAGE}.secret_tasks"]
+    team.site.settings["TASKS"] = {"default": {"BACKEND": "receiver.django.tasks.Backend"}}
+    async with team.worker():
+        await eventually(lambda: to_thread(team.site.calls), lambda calls: calls[secret] and calls[f"{secret}!"])
+    assert await tables_with(team.sql, secret) == ["django_celery_beat_periodictask"]
