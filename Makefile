@@ -78,7 +78,7 @@ test-all: export CI = true
 test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
 	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
 	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
-	@for target in lint test test-medium test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
+	@for target in lint docs test test-medium test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
 	  $(MAKE) $$target || exit; \
 	done
 
@@ -185,6 +185,26 @@ test-mysql-8.4: $(installed) ## Test the inbox, the relay, joins, claims and an 
 .PHONY: test-oceanbase
 test-oceanbase: $(installed) ## Test the platform and the receiver on seekdb, OceanBase's single-node build (Linux)
 	@python -m tests.support.database.oceanbase
+
+# The site's tools have their own environment. It takes the project, which the references import, from .venv.
+site_tools := .cache/docs
+$(site_tools)/.installed: $(installed) docs/site/requirements.txt
+	@$(venv)/bin/python -m venv --clear --without-pip $(@D)
+	@$(venv)/bin/python -m pip --python $(@D)/bin/python --disable-pip-version-check install --quiet --no-deps --no-compile \
+	  -r docs/site/requirements.txt >&2
+	@$(share_venv)
+	@touch $@
+
+# The theme prints a notice about MkDocs 2, which does not apply to the pinned version.
+mkdocs := NO_MKDOCS_2_WARNING=1 $(site_tools)/bin/python -m mkdocs
+
+.PHONY: docs
+docs: $(site_tools)/.installed ## Build the manual as a site in build/site; any warning fails the build
+	@$(mkdocs) build
+
+.PHONY: docs-serve
+docs-serve: $(site_tools)/.installed ## Serve that site, with its search, at http://127.0.0.1:8000
+	@$(mkdocs) serve
 
 .PHONY: openapi
 openapi: $(installed) ## Write docs/openapi.json again, after a change of the HTTP operations

@@ -35,4 +35,4 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     if render := GENERATED.get(page.file.src_uri):
         page.meta["search"] = {"boost": 0.01}  # so that hundreds of short entries do not bury the guides
         return f"{markdown}\n\n{render()}"
-    return pages.indent_lists(markdown)
+    return pages.indent_lists(pages.unescape_pipes(markdown))

@@ -38,6 +38,11 @@ def navigation(index: str) -> list[dict[str, list[dict[str, str]]]]:
     return sections
 
 
+def unescape_pipes(text: str) -> str:
+    """Remove the backslash that GitHub needs before a pipe in a table's code span. Python-Markdown would print it."""
+    return re.sub(r"`[^`\n]+`", lambda code: code[0].replace(r"\|", "|"), text)
+
+
 def indent_lists(text: str) -> str:
     """Indent the contents of list items by four spaces. With fewer, Python-Markdown would end the list there."""
     lines: list[str] = []
