@@ -3,6 +3,7 @@
 from contextvars import ContextVar
 
 from celery import Task, chord, group, signals, signature
+from celery.exceptions import Ignore
 
 from tests.support.celery_compared.app import app
 from tests.support.celery_compared.notes import note
@@ -38,6 +39,13 @@ def extends(self, value, *, by, lazy=False):
     if lazy:
         added.delay()
     return value
+
+
+@task(bind=True)
+def suspends(self):
+    request = {name: self.request.get(name) for name in ("id", "root_id", "group", "group_index", "chord")}
+    note("suspended", task_id=self.request.id, request=request)
+    raise Ignore
 
 
 @task(ignore_result=True)

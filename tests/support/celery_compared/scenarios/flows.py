@@ -3,6 +3,7 @@
 from contextvars import copy_context
 
 from celery import chain, chord, current_app, group
+from celery.app.task import Context
 from celery.result import result_from_tuple
 
 from tests.support.celery_compared import flow_tasks, tasks
@@ -175,6 +176,32 @@ def flow_member_forgotten_by_the_sender():
     ran(ready(first)).forget()
     note("may end", task_id=second.id)
     return {"got": ready(result).result}
+
+
+@scenario
+def flow_id_of_a_member_used_again():
+    result = chord([echo.s(1), tasks.held.s(2)], echo.s()).delay()
+    first, second = result.parent.results
+    ran(ready(first)).forget()
+    ran(ready(double.apply_async((50,), task_id=first.id)), times=2)
+    note("may end", task_id=second.id)
+    return {"got": ready(result).result}
+
+
+@scenario
+def flow_member_completed_by_the_sender():
+    result = chord([echo.s(1), flow_tasks.suspends.s()], echo.s()).delay()
+    first, member = result.parent.results
+    ran(ready(first))
+    request = Context(noted("suspended", task_id=ran(member).id)[0]["request"])
+    current_app.backend.mark_as_done(member.id, 2, request)
+    return {"got": ready(result).result}
+
+
+@scenario
+def flow_links_in_a_replacement():
+    members = [echo.s(number).set(link=reports.s(word="booked")) for number in range(5)]
+    return got(becomes.s(other=group(members))) | {"heard": heard("booked", 5)}
 
 
 @scenario
