@@ -26,13 +26,18 @@ T = TypeVar("T")
 
 _TRY_S: Final = 300
 """So long do a task's time limits stand still for one try. The application's own connection may have no deadline."""
+_STALLS_AFTER_S: Final = 0.5
+"""So much of a first try is ordinary work, and counts. Otherwise, a task that writes in a loop would have no limit."""
 
 
 def in_task(context: TaskContext) -> AbstractContextManager[None]:
     """Wait until the task must stop. A time limit that ended meanwhile would fail a task whose work is done."""
     from orbit.sdk.runner.processes.limits import time_limits_paused  # a sender needs none of the runner
 
-    return waiting(Waiter(context.cancelled.wait, partial(time_limits_paused, _TRY_S)))
+    def around_try(has_failed: bool) -> AbstractContextManager[None]:
+        return time_limits_paused(_TRY_S, after_s=0 if has_failed else _STALLS_AFTER_S)
+
+    return waiting(Waiter(context.cancelled.wait, around_try))
 
 
 def call(function: Callable[..., T], *arguments: object) -> T:

@@ -15,13 +15,17 @@ from typing import Final, NamedTuple, TypeVar
 T = TypeVar("T")
 
 
+class NoPrimary(Exception):
+    """A read has only found a read-only server. For a caller that waits, this is an outage."""
+
+
 class Waiter(NamedTuple):
     """How a sender waits."""
 
     sleep: Callable[[float], bool]
     """Sleeps for at most so many seconds, and returns whether to give up."""
-    around_try: Callable[[], AbstractContextManager[None]] = nullcontext
-    """Is also entered for the first try, because a silent server gives no error for a long time."""
+    around_try: Callable[[bool], AbstractContextManager[object]] = nullcontext
+    """Gets whether a try has failed. It also surrounds the first, because a silent server gives no error for long."""
 
 
 _AGAIN_S: Final = 0.5
@@ -40,6 +44,11 @@ def waiting(waiter: Waiter) -> Iterator[None]:
         _WAITER.reset(token)
 
 
+def is_waiting() -> bool:
+    """Whether the caller is inside of `waiting`."""
+    return _WAITER.get() is not None
+
+
 def is_outage(error: BaseException) -> bool:
     """Whether an exception of a driver, or of Django, says that the server takes no writes now."""
     from orbit.mysql.errors import means_outage  # a sender only needs it after an error
@@ -47,23 +56,23 @@ def is_outage(error: BaseException) -> bool:
     match error.args:
         case (int(errno), *_):  # it is 0 for a connection that the driver has already given up
             return means_outage(errno or None)
-    return False
+    return isinstance(error, NoPrimary)
 
 
 def repeat(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
     """Call a function again after each error that `can_repeat` accepts. Outside of `waiting`, call it once."""
     if (waiter := _WAITER.get()) is None:
         return call()
-    has_warned = False
+    failure: Exception | None = None
     while True:
-        with waiter.around_try():
+        with waiter.around_try(failure is not None):
+            if failure is not None and waiter.sleep(_AGAIN_S):
+                raise failure
             try:
                 return call()
             except Exception as error:
                 if not can_repeat(error):
                     raise
-                if not has_warned:
+                if failure is None:
                     _log.warning("waiting for MySQL, to send a task or to store a result")
-                    has_warned = True
-                if waiter.sleep(_AGAIN_S):
-                    raise
+                failure = error

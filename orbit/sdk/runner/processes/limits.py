@@ -10,7 +10,7 @@ import math
 import os
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from orbit.runtime import lease_clock
@@ -31,6 +31,7 @@ class OwnLimits:
     def __init__(self, times: Times, slot: int) -> None:
         self._times, self._slot = times, slot
         self.spent = False
+        self._alarm: Callable[[], None] | None = None
         OwnLimits.current = self
 
     def interrupt_is_due(self) -> bool:
@@ -50,6 +51,7 @@ class OwnLimits:
         # The worker can also end the soft time of a handler that has set none.
         if soft_s < math.inf or signal.getsignal(ALARM) is signal.SIG_DFL:
             signal.signal(ALARM, alarm)
+            self._alarm = alarm
         try:
             self._begin(soft_s, hard_s)
             yield
@@ -61,8 +63,10 @@ class OwnLimits:
             self._clear()
 
     @contextmanager
-    def paused(self, most_s: float) -> Iterator[None]:
+    def paused(self, most_s: float, after_s: float) -> Iterator[None]:
         """See `time_limits_paused`."""
+        if signal.getsignal(ALARM) is self._alarm and self._alarm is not None:
+            self._alarm()  # if the signal is already on its way, it would hit the block halfway
         began = lease_clock.now()
         # A limit that is over stays so, or a handler that pauses all the time would never get its signal.
         if self.interrupt_is_due() or self._times.soft[self._slot] <= began:
@@ -72,7 +76,8 @@ class OwnLimits:
         try:
             yield
         finally:
-            self._postpone(-max(0.0, began + most_s - lease_clock.now()))
+            paused_s = min(most_s, max(0.0, lease_clock.now() - began - after_s))
+            self._postpone(paused_s - most_s)
 
     def _begin(self, soft_s: float, hard_s: float) -> None:
         now = lease_clock.now()
@@ -80,9 +85,12 @@ class OwnLimits:
         self._wake_server_if_near()
 
     def _postpone(self, seconds: float) -> None:
-        for limits in (self._times.soft, self._times.hard):
+        # The soft limit leaves first and returns last, so that its exception cannot leave the hard one postponed.
+        soft, hard = self._times.soft, self._times.hard
+        for limits in (soft, hard) if seconds > 0 else (hard, soft):
             if limits[self._slot] < math.inf:  # otherwise, writing could undo the worker's end of the soft time
-                limits[self._slot] += seconds
+                # Not into the past, which would shorten the time for cleaning up after a hard limit.
+                limits[self._slot] = max(limits[self._slot] + seconds, lease_clock.now())
         self._wake_server_if_near()
 
     def _wake_server_if_near(self) -> None:
@@ -108,8 +116,11 @@ def time_limits(
     return OwnLimits.current.within(soft_s or math.inf, hard_s or math.inf, soft_error)
 
 
-def time_limits_paused(most_s: float) -> AbstractContextManager[None]:
-    """Do not count the first `most_s` of a block in the handler's own thread for its `time_limits`."""
+def time_limits_paused(most_s: float, *, after_s: float = 0.0) -> AbstractContextManager[None]:
+    """Stop the handler's `time_limits` for at most `most_s`, once a block in its own thread has lasted `after_s`.
+
+    A limit that ends within `after_s` takes effect when the block is over.
+    """
     if OwnLimits.current is None or threading.current_thread() is not threading.main_thread():
         return nullcontext()
-    return OwnLimits.current.paused(most_s)
+    return OwnLimits.current.paused(most_s, after_s)
