@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 from orbit.mysql.connection.dial import Dialer
 from orbit.mysql.connection.driver import Connection, errno_of
-from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.connection.hosts import Checked, Hosts
 from orbit.mysql.connection.keepalive import Keepalive
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
@@ -101,7 +101,7 @@ class Lane:
         self._connection: Connection | None = None
         self._admitted = False
         self._generation = 0
-        self._opened_at = 0.0
+        self._checked = Checked()
         self._used_at = 0.0
         self._busy = False
         self._closed = False
@@ -132,7 +132,7 @@ class Lane:
         deadline = self._claim(budget_s)
         transaction: Transaction | None = None
         try:
-            transaction = await self._begin(deadline)
+            transaction = await self._begin(deadline, writes=True)
             if self._hosts.guard is not None:
                 self._hosts.guard(transaction)
             value = await self._perform(transaction, work, deadline)
@@ -154,7 +154,7 @@ class Lane:
         deadline = self._claim(budget_s)
         transaction: Transaction | None = None
         try:
-            transaction = await self._begin(deadline)
+            transaction = await self._begin(deadline, writes=False)
             value = await self._perform(transaction, work, deadline)
             if not transaction.rolled_back:
                 await self._roll_back(transaction)
@@ -224,7 +224,7 @@ class Lane:
         if self._allowance is not None:
             self._allowance.leave(self)
 
-    async def _ready(self, deadline: float) -> Connection:
+    async def _ready(self, deadline: float, *, writes: bool = True) -> Connection:
         if (allowance := self._allowance) is not None:
             await allowance.enter(self, deadline)
         await self._keepalive.answered(deadline)
@@ -237,19 +237,25 @@ class Lane:
         if self._connection is not None and self._connection.lost:
             self._drop()
             self._hosts.lost(self._generation)
-        if self._connection is not None and self._hosts.outdated(self._generation, self._opened_at, now):
+        if self._connection is not None and self._hosts.outdated(self._generation, now):
             await self.hang_up()
+        if self._connection is not None and self._hosts.needs_check(self._checked, now, writes=writes):
+            self._checked = Checked(now, self._hosts.primary)
+            if not await self._dialer.is_on_primary(self._connection, deadline):
+                if self._connection.lost:
+                    self._hosts.lost(self._generation)
+                await self.hang_up()
         if self._connection is None:
             dial = self._dialer.dial
             self._connection = await (dial(deadline) if allowance is None else allowance.connect(dial, deadline))
             self._generation = self._hosts.generation
             self._admitted = False
-            self._opened_at = now
+            self._checked = Checked(now, self._hosts.primary)
             self.tally.opened += 1
         return self._connection
 
-    async def _begin(self, deadline: float) -> Transaction:
-        connection = await self._ready(deadline)
+    async def _begin(self, deadline: float, *, writes: bool) -> Transaction:
+        connection = await self._ready(deadline, writes=writes)
         self.stage = Stage.WORKING
         transaction = Transaction(connection, self._times, autocommit=self._only_reads, time_zone=self._time_zone)
         if self._admitted or self._hosts.admit is None:
@@ -263,7 +269,7 @@ class Lane:
         await self._roll_back(transaction)
         self._admitted = True
         self._used_at = idle_clock()  # or the new connection would count as idle, and be replaced
-        return await self._begin(deadline)
+        return await self._begin(deadline, writes=writes)
 
     async def _perform(
         self, transaction: Transaction, work: Callable[[Transaction], Awaitable[T]], deadline: float

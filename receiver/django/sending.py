@@ -19,8 +19,9 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.inbox.outbox_errors import outbox_advice
-from receiver.outbox.idle import ANSWER_S, LOCK_S, fetch_on, insert_alone, transaction_on
+from receiver.outbox.idle import ANSWER_S, LOCK_S, insert_alone, read_alone, transaction_on
 from receiver.outbox.insert import Write
+from receiver.outbox.outages import NoPrimary, is_waiting
 
 _BUSY_S: Final = 10
 _LOST: Final = (InterfaceError, OperationalError)
@@ -62,12 +63,13 @@ def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
 
 def fetch_alone(query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
     """Return the rows of a query, read on a connection of our own. Raises `failure` after an error of the database."""
-    if _on_loop():
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(fetch_alone, query, values, failure).result()
+    read = partial(read_alone, _database(), _connect, (query, values), _LOST, needs_primary=is_waiting())
     try:
-        return insert_alone(_database(), _connect, partial(fetch_on, query, values), _LOST)
-    except Error as error:
+        if _on_loop():
+            with ThreadPoolExecutor(1) as thread:
+                return thread.submit(read).result()
+        return read()
+    except (Error, NoPrimary) as error:
         raise failure(outbox_advice(error) or str(error)) from error
 
 

@@ -16,8 +16,9 @@ from orbit.runtime.settings import Environment
 from receiver.inbox.names import DSN_VARIABLE
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
-from receiver.outbox.idle import ANSWER_S, LOCK_S, fetch_on, insert_alone, transaction_on
+from receiver.outbox.idle import ANSWER_S, LOCK_S, insert_alone, read_alone, transaction_on
 from receiver.outbox.insert import Write, insert_for
+from receiver.outbox.outages import NoPrimary, is_waiting
 
 
 def commit(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
@@ -33,8 +34,10 @@ def fetch(query: str, values: Mapping[str, Any], failure: type[Exception]) -> li
     """Return the rows of a query, read on the same connections. Raises as `commit` does."""
     text = Environment(os.environ).secret(DSN_VARIABLE)
     try:
-        return insert_alone(text, partial(_connect, text), partial(fetch_on, query, values), (pymysql.MySQLError,))
-    except pymysql.MySQLError as error:
+        return read_alone(
+            text, partial(_connect, text), (query, values), (pymysql.MySQLError,), needs_primary=is_waiting()
+        )
+    except (pymysql.MySQLError, NoPrimary) as error:
         raise failure(outbox_advice(error) or str(error)) from error
 
 

@@ -11,6 +11,8 @@ from contextlib import contextmanager, suppress
 from queue import Empty, Full, LifoQueue
 from typing import Any, Final, TypeVar
 
+from receiver.outbox.outages import NoPrimary
+
 T = TypeVar("T")
 
 LOCK_S: Final = 10
@@ -65,8 +67,34 @@ def transaction_on(connection: Any) -> Iterator[None]:
         cursor.execute("COMMIT")
 
 
-def fetch_on(query: str, values: Mapping[str, Any], connection: Any) -> list[tuple[Any, ...]]:
-    """Return the rows of a query on such a connection."""
-    with connection.cursor() as cursor:
-        cursor.execute(query, values)
-        return list(cursor.fetchall())
+def read_alone(
+    database: Hashable,
+    connect: Callable[[], Any],
+    query: tuple[str, Mapping[str, Any]],
+    errors: tuple[type[Exception], ...],
+    *,
+    needs_primary: bool,
+) -> list[tuple[Any, ...]]:
+    """Return the rows of a query from the primary, on the connections of `insert_alone`. Raises what that raises.
+
+    Each read asks for the primary, because even one stale answer would fail a task whose message or chord it lacks.
+    If a new connection is read-only too, a caller that `needs_primary` gets NoPrimary. Any other gets the rows of
+    that server, so that a view can still show results during maintenance.
+    """
+    from orbit.mysql.connection.primary import is_on_primary  # most senders never read
+
+    accepts_replica = False
+
+    def connect_anew() -> Any:
+        nonlocal accepts_replica
+        accepts_replica = not needs_primary
+        return connect()
+
+    def read(connection: Any) -> list[tuple[Any, ...]]:
+        if not (accepts_replica or is_on_primary(connection)):
+            raise NoPrimary("the server is read-only, so its rows may be out of date")
+        with connection.cursor() as cursor:
+            cursor.execute(*query)
+            return list(cursor.fetchall())
+
+    return insert_alone(database, connect_anew, read, (*errors, NoPrimary))

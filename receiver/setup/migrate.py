@@ -11,7 +11,6 @@ it, on OceanBase after up to a minute.
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -22,7 +21,6 @@ from sqlalchemy.schema import CreateIndex
 
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
-from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
@@ -110,8 +108,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
     The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if a person has to act
     first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
     """
-    # The wait for the lock can be longer than a connection is used otherwise, and the lock belongs to the connection.
-    async with Lane(dsn, _TIMES, name="receiver-migrate", hosts=Hosts(dsn.hosts, longest_use_s=math.inf)) as lane:
+    async with Lane(dsn, _TIMES, name="receiver-migrate") as lane:
         done: list[Step] = []
         while True:
             version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)

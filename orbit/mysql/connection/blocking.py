@@ -18,7 +18,8 @@ from pymysql.constants import CR
 from orbit.files import UnusableFile
 from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
 from orbit.mysql.connection.driver import watch_socket
-from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
+from orbit.mysql.connection.primary import is_on_primary
+from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
 from orbit.mysql.dsn import DSN, is_socket
 from orbit.network.connect import connect as connect_tcp
 from orbit.network.failure import explain
@@ -72,12 +73,12 @@ def connect(
                 read_timeout=answer_s or CONNECT_S,
                 write_timeout=answer_s or CONNECT_S,
             )
-            version = _settle(connection, settings, autocommit=autocommit)
+            _settle(connection, settings, autocommit=autocommit)
         except pymysql.OperationalError:
             if last:
                 raise
             continue
-        if last or not _read_only(connection, version):
+        if last or is_on_primary(connection):
             connection._read_timeout = answer_s  # noqa: SLF001 - the driver has no public way to change it
             return connection
         connection.close()
@@ -86,8 +87,8 @@ def connect(
 
 def _settle(
     connection: pymysql.Connection[pymysql.cursors.Cursor], settings: Callable[[str], str], *, autocommit: bool
-) -> str:
-    """Set up the session, and return the server's version."""
+) -> None:
+    """Set up the session."""
     try:
         with connection.cursor() as cursor:
             version = connection.get_server_info()
@@ -99,7 +100,6 @@ def _settle(
     except BaseException:
         connection.close()
         raise
-    return str(version)
 
 
 def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymysql.cursors.Cursor]:
@@ -133,9 +133,3 @@ async def _open(host: str, port: int) -> socket.socket:
             link.setblocking(False)
             await asyncio.get_running_loop().sock_connect(link, host)
             return link.dup()
-
-
-def _read_only(connection: pymysql.Connection[pymysql.cursors.Cursor], version: str) -> bool:
-    with connection.cursor() as cursor:
-        cursor.execute(read_only_statement(version))
-        return bool(cursor.fetchone() != (0,))

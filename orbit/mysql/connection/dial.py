@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
-from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
+from orbit.mysql.connection.primary import primary_behind
+from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions, is_socket
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage, classify
 from orbit.mysql.explanations import READ_ONLY
@@ -87,6 +88,15 @@ class Dialer:
                 return await self.dial(deadline)
         raise next((failure for failure in failures if failure.kind.passes), failures[0])
 
+    async def is_on_primary(self, connection: Connection, deadline: float) -> bool:
+        """Ask an open connection whether its server still takes writes. A failure or a cancellation closes it."""
+        try:
+            async with asyncio.timeout_at(deadline), asyncio.timeout(self._times.statement_s):
+                return await primary_behind(connection) is not None
+        except Exception:  # noqa: BLE001 - whatever it was, a new connection will work or report it
+            connection.drop()
+            return False
+
     async def _dial(self, dsn: DSN, address: tuple[str, int], limit_s: float) -> Connection:
         host, port = address
         if limit_s <= 0 and dsn.login_problem:
@@ -146,10 +156,9 @@ class Dialer:
         await connection.send(settings.encode())
         if not connection.doubles_quotes:
             raise LoginRefused("the session did not accept NO_BACKSLASH_ESCAPES")
-        if len(self._dsn.hosts) == 1:
-            return
-        result = await connection.send(read_only_statement(version).encode())
-        if result.rows != ((0,),):
+        if (primary := await primary_behind(connection)) is not None:
+            self._hosts.primary = primary
+        elif len(self._dsn.hosts) > 1:
             raise _ReadOnly
 
 

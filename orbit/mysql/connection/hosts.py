@@ -13,7 +13,7 @@ and read there what is no longer true.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -21,45 +21,56 @@ if TYPE_CHECKING:
 LOOK_S: Final = 1.0
 """While no COMMIT is confirmed, one lane looks for another primary in each such time."""
 
-LONGEST_USE_S: Final = 10.0
-"""With several hosts, a connection is replaced after this time. So programs that only read follow the primary too."""
+TRUSTED_S: Final = 5.0
+"""For so long, a lane reads without asking again whether its server is the primary."""
 
 _log: Final = logging.getLogger(__name__)
+
+
+class Checked(NamedTuple):
+    """When a lane last asked whether its server is the primary, and what `Hosts.primary` was then."""
+
+    at: float = 0.0
+    primary: str | None = None
 
 
 class Hosts:
     """The hosts of one DSN. Use it in one event loop. Times are in seconds of the loop's clock. No I/O.
 
-    `longest_use_s` is for how long a connection may be used, if there are several hosts. A connection with a named lock
-    must not be replaced, because the lock belongs to it. `admit` gets a transaction on each connection before a lane
-    uses it, and raises NotCommitted to refuse it. `guard` gets each transaction of `Lane.run` before its work does, and
-    can give it a precondition.
+    `admit` gets a transaction on each connection before a lane uses it, and raises NotCommitted to refuse it. `guard`
+    gets each transaction of `Lane.run` before its work does, and can give it a precondition.
     """
 
     def __init__(
         self,
         addresses: Sequence[tuple[str, int]],
         *,
-        longest_use_s: float = LONGEST_USE_S,
         admit: Callable[[Any], Awaitable[None]] | None = None,
         guard: Callable[[Any], None] | None = None,
     ) -> None:
         self.addresses = tuple(addresses)
-        self._longest_use_s = longest_use_s
         self.admit = admit
         self.guard = guard
         self.generation = 0
         """Connections of an older generation must not be used any more."""
+        self.primary: str | None = None
+        """The id of the last server that a new connection has found writable. One address can lead to several."""
         self._first = 0
         self._suspicious = False
         self._doubtful = False
         self._look_at = 0.0
 
-    def outdated(self, generation: int, opened_at: float, now: float) -> bool:
+    def outdated(self, generation: int, now: float) -> bool:
         """Whether a connection should be replaced before its next transaction."""
-        if generation != self.generation or self._looks(now):
-            return True
-        return len(self.addresses) > 1 and now - opened_at > self._longest_use_s
+        return generation != self.generation or self._looks(now)
+
+    def needs_check(self, last: Checked, now: float, *, writes: bool) -> bool:
+        """Whether a lane must first ask if its server is still the primary.
+
+        A write usually finds that out by failing. But once another lane has reached another primary, even a writing
+        transaction must not begin on the old one, where it could read rows that this process has already replaced.
+        """
+        return last.primary != self.primary or (not writes and now - last.at > TRUSTED_S)
 
     def order(self, now: float) -> list[int]:
         """The positions of the hosts in the order in which to try them: the last primary first, or last if in doubt."""

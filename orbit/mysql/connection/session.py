@@ -38,12 +38,6 @@ def is_oceanbase(version: str) -> bool:
     return "OceanBase" in version
 
 
-def read_only_statement(version: str) -> str:
-    """Return a query whose one value is 0 if the server takes writes. Aurora's readers only set innodb_read_only."""
-    names = ("read_only",) if is_oceanbase(version) else ("read_only", "super_read_only", "innodb_read_only")
-    return "SELECT " + " OR ".join(f"@@GLOBAL.{name}" for name in names)
-
-
 def for_server(sql: str, version: str) -> str:
     """Return a fixed text of ours with the collation that this server has."""
     return sql.replace(COLLATION, OCEANBASE_COLLATION) if is_oceanbase(version) else sql

@@ -271,11 +271,11 @@ async def test_run_again_does_not_repeat_an_unconfirmed_commit(bench: LaneBench)
 async def test_two_statements_are_three_round_trips(bench: LaneBench) -> None:
     async with proxied_lane(bench) as (proxy, lane):
         await lane.open()
-        assert proxy.round_trips(1) == 1, "one SET for the whole session"
+        assert proxy.round_trips(1) == 2, "one SET for the whole session, and the check for the primary"
         await lane.run(inserting("a", "b"), budget_s=BUDGET_S)
-        assert proxy.round_trips(1) == 1 + 3
+        assert proxy.round_trips(1) == 2 + 3
         await lane.read(lambda tx: tx.fetch(Statement("SELECT id FROM t")), budget_s=BUDGET_S)
-        assert proxy.round_trips(1) == 1 + 3 + 2
+        assert proxy.round_trips(1) == 2 + 3 + 2
         assert lane.tally == Tally(committed=1, opened=1)
 
 

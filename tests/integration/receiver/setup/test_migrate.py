@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
 from receiver.inbox.schema import ddl
@@ -102,8 +101,8 @@ HELD: Final = Step(
 async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
     old: ReceiverDSNs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With several hosts, connections are replaced after a while. The lock would be lost with its connection."""
-    monkeypatch.setitem(Hosts.__init__.__kwdefaults__, "longest_use_s", -1.0)
+    """The check for a switchover must keep a good connection, because the lock would be lost with it."""
+    monkeypatch.setattr("orbit.mysql.connection.hosts.TRUSTED_S", -1.0)
     several = replace(old.admin, hosts=(old.admin.hosts[0], old.admin.hosts[0]))
     assert [step.version for step in await migrate(several, steps=[HELD])] == [2]
     assert await admin.sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]

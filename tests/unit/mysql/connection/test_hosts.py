@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit.mysql.connection.hosts import LONGEST_USE_S, LOOK_S, Hosts
+from orbit.mysql.connection.hosts import LOOK_S, TRUSTED_S, Checked, Hosts
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,20 +25,20 @@ def test_a_connection_stays_while_all_is_well(hosts: Hosts) -> None:
     assert hosts.found(0, 0)
     hosts.confirmed(0)
     assert hosts.generation == 0
-    assert not hosts.outdated(0, opened_at=0.0, now=LONGEST_USE_S)
+    assert not hosts.outdated(0, now=3600.0)
 
 
-def test_with_several_hosts_a_connection_does_not_last_for_ever(hosts: Hosts) -> None:
-    assert hosts.outdated(0, opened_at=0.0, now=LONGEST_USE_S + 0.1)
-    assert not Hosts((A,)).outdated(0, opened_at=0.0, now=LONGEST_USE_S + 0.1)
-    assert not Hosts(hosts.addresses, longest_use_s=3600).outdated(0, opened_at=0.0, now=LONGEST_USE_S + 0.1)
+def test_only_a_reader_asks_for_the_primary_and_only_now_and_then(hosts: Hosts) -> None:
+    assert not hosts.needs_check(Checked(), TRUSTED_S, writes=False)
+    assert hosts.needs_check(Checked(), TRUSTED_S + 0.1, writes=False)
+    assert not hosts.needs_check(Checked(), 3600.0, writes=True)
 
 
 def test_all_follow_the_first_that_finds_another_primary(hosts: Hosts, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.WARNING):
         assert hosts.found(1, 0)
     assert caplog.messages == ["the primary of the database is now b:2; before, it was a:1"]
-    assert hosts.outdated(0, opened_at=0.0, now=0.0)
+    assert hosts.outdated(0, now=0.0)
     assert hosts.order(0.0) == [1, 2, 0]
 
 
@@ -51,7 +51,7 @@ def test_after_trouble_the_next_connection_makes_all_others_outdated(
     trouble(hosts, 0)
     assert hosts.found(0, 0)
     assert hosts.generation == 1
-    assert hosts.outdated(0, opened_at=0.0, now=0.0)
+    assert hosts.outdated(0, now=0.0)
 
 
 def test_trouble_on_an_old_connection_says_nothing_about_the_new_primary(hosts: Hosts) -> None:
@@ -59,17 +59,17 @@ def test_trouble_on_an_old_connection_says_nothing_about_the_new_primary(hosts: 
     hosts.lost(0)
     hosts.unanswered(0)
     assert hosts.order(0.0) == [1, 2, 0]
-    assert not hosts.outdated(1, opened_at=0.0, now=0.0)
+    assert not hosts.outdated(1, now=0.0)
 
 
 def test_in_doubt_one_lane_a_second_looks_elsewhere_first(hosts: Hosts) -> None:
     hosts.unanswered(0)
-    assert hosts.outdated(0, opened_at=0.0, now=5.0)
+    assert hosts.outdated(0, now=5.0)
     assert hosts.order(5.0) == [1, 2, 0]
     assert hosts.order(5.0) == [0, 1, 2], "the others do not look as well"
     assert hosts.found(0, 0), "there is no other primary yet"
-    assert not hosts.outdated(1, opened_at=5.0, now=5.0)
-    assert hosts.outdated(1, opened_at=5.0, now=5.0 + LOOK_S)
+    assert not hosts.outdated(1, now=5.0)
+    assert hosts.outdated(1, now=5.0 + LOOK_S)
     assert hosts.order(5.0 + LOOK_S) == [1, 2, 0]
 
 
