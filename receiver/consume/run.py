@@ -169,6 +169,7 @@ async def consume(
             recovery.before_check,
             embedded=settings.embedded,
             on_complete=fence.note_complete,
+            on_loss=recovery.check_loss if settings.repairs else None,
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(

@@ -195,9 +195,9 @@ class Fence:
             self._memory.note_complete(time.monotonic())
 
     async def check_loss(self, lanes: LanePool) -> None:
-        """Advance the fence before an automatic replay. With a handler, raise Refusal if the loss means a restore."""
-        await self.advance(lanes)  # first, because only a write is sure to notice a failover
+        """Learn that events are missing. With a handler, raise Refusal if that means a restore."""
         if self._pauses and (memory := self._memory) is not None:
+            await self.advance(lanes)  # first, because only a write is sure to notice a failover
             memory.note_loss(await lanes.read(self._resumed, budget_s=CALL_S))
             await self.advance(lanes)
 

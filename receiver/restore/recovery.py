@@ -48,6 +48,11 @@ class Recovery:
             await self.fence.advance(self.lanes)
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_S)
 
+    async def check_loss(self) -> None:
+        """Pause the receiver if only a restore can explain that events are missing."""
+        with self._pausing_on_refusal():
+            await self.fence.check_loss(self.lanes)
+
     async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
         """Replay all events that were acknowledged and are not stored, unless a restore is still running.
 
@@ -55,12 +60,11 @@ class Recovery:
         """
         if self.settings.handler is None:  # only a handler can depend on getting the older results first
             take_deliveries()
-        with self._pausing_on_refusal():
-            await self.fence.check_loss(self.lanes)
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
+        await self.fence.advance(self.lanes)
         if self.fence.went_back:
-            # With a handler, `check_loss` has raised. Without one, only the inbox and the views matter, and the
+            # With a handler, `advance` would have raised. Without one, only the inbox and the views matter, and the
             # restore counts as over when they agree.
             if not await self.consistent():
                 todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"

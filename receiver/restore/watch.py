@@ -34,6 +34,7 @@ class LossWatch:
     `before` runs at the start of each round, and can end the round with an exception. At least `missing` acknowledged
     events that Orbit still has are not stored; it is None before the first check. At least `gone` events are lost for
     good, because Orbit has removed them. `on_complete` is called whenever a check has found every event.
+    `on_loss` runs when some are missing, and can end the round too.
     """
 
     def __init__(
@@ -45,7 +46,9 @@ class LossWatch:
         *,
         embedded: bool = False,
         on_complete: Callable[[], object] = lambda: None,
+        on_loss: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
+        self._on_loss = on_loss
         self._on_complete = on_complete
         self._embedded = embedded
         self._before = before
@@ -110,6 +113,8 @@ class LossWatch:
         missing = await self._check.missing(advance=True)
         if self._check.found_all:
             self._on_complete()
+        elif missing and self._on_loss is not None:
+            await self._on_loss()  # before the loss is recorded, because a dump would fail to insert the same row
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.gone or self._check.went_back:
             gone = len(await self._check.gone.note(missing))
