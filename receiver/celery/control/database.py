@@ -14,6 +14,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from orbit.mysql.connection.blocking import connect
+from orbit.mysql.connection.primary import is_on_primary
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
@@ -58,15 +59,18 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
     """Yield each reply once, and None whenever there is no new one. Raises as `write_command` does."""
     queue_id = _queue_id()
     seen: set[str] = set()
-    with _own_cursor(autocommit=True) as cursor:
-        while True:
-            cursor.execute(table.READ.sql(table.unread(queue_id, ticket, seen)))
-            rows = cursor.fetchall()
-            for message_id, _, text in rows:
-                seen.add(message_id)
-                yield json.loads(text)
-            if not rows:
-                yield None
+    while True:
+        with _own_cursor(autocommit=True) as cursor:
+            while True:
+                cursor.execute(table.READ.sql(table.unread(queue_id, ticket, seen)))
+                rows = cursor.fetchall()
+                for message_id, _, text in rows:
+                    seen.add(message_id)
+                    yield json.loads(text)
+                if not rows:
+                    yield None
+                    if not is_on_primary(cursor.connection):
+                        break  # after a switchover, the replies are on another server
 
 
 @contextmanager
