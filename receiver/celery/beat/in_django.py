@@ -17,7 +17,7 @@ from kombu.utils import json
 
 from receiver.celery.beat import entries
 from receiver.celery.beat.committing import Committing
-from receiver.celery.beat.connections import SET_SILENCE, SILENCE_S
+from receiver.celery.beat.connections import SET_SILENCE
 from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
@@ -76,11 +76,11 @@ class InDjango(Committing):
                 cursor.execute(SET_SILENCE)
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
-        """Close the connection before a long pause, in which MySQL would end it."""
+        """Close the connection before a pause. MySQL may end it meanwhile, or another server become the primary."""
         if self._unwritten:
             self._write_unwritten()
         pause_s = super().tick(*arguments, **options)
-        if (pause_s or 0) > SILENCE_S / 2:
+        if (pause_s or 0) > 0:
             connections[self._using].close()
         return pause_s
 
