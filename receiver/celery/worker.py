@@ -68,7 +68,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._forks = "prefork" in pool if options.processes is None else options.processes
-        Run.hostname = registry_of(app).name = host_format(default_nodename(options.hostname))
+        Run.hostname = registry_of(app).name = _node_name(options.hostname)
         with importing_application():
             super().__init__(
                 celery,
@@ -218,6 +218,17 @@ async def _send(signal: Any, **about: object) -> None:
     """A receiver may block, and may use Django's ORM."""
     if signal.receivers:
         await asyncio.to_thread(fresh_connections()(signal.send), **about)
+
+
+def _node_name(given: str | None) -> str:
+    """Expand the value of --hostname. Raises InvalidConfiguration."""
+    try:
+        return str(host_format(default_nodename(given)))
+    except ValueError:
+        raise InvalidConfiguration(
+            f"--hostname (-n): {given!r} has an unknown placeholder; use %h for the host, %n for its first part, or %d"
+            " for its domain"
+        ) from None
 
 
 def _add_unknown_queues(app: App) -> None:

@@ -128,3 +128,18 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
     assert await shop.notes() == expected
     assert len(await ends(shop)) == 3 * len(numbers)
     assert len(warning["keys"].split()) == 1, "only one task had other arguments, but all had other ids"
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        (("-n", "mail@%H"), "--hostname"),
+        pytest.param(("-Q", ","), "queues", marks=pytest.mark.long),
+        pytest.param(("-B", "--scheduler", "a:b:c"), "scheduler", marks=pytest.mark.long),
+        pytest.param(("-A", "a:b:c"), "--app", marks=pytest.mark.long),
+    ],
+)
+async def test_a_wrong_value_of_one_of_celerys_options_is_named(variables, options, named):
+    async with ReceiverProcess("work", *options, variables=variables) as process:
+        assert (await process.ended())[0] == 2
+    assert named in "".join(process.noise)
