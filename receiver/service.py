@@ -15,6 +15,7 @@ from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import log_end, reason
+from receiver.commands.ignored import warn_of_ignored
 from receiver.consume.run import consume, locate
 from receiver.django.config import from_running_django
 from receiver.settings import WRONG, from_arguments, warn_of_exposure
@@ -102,6 +103,7 @@ class Receiver:
         separate_loops()
         enable_loggers()
         warn_of_exposure(self._settings.dsn)
+        warn_of_ignored(self._settings.handler)
         self._shutdown, self._monitor, self._unseen = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()
         task = self._task = asyncio.create_task(self._run(started), name="receiver")

@@ -255,6 +255,20 @@ def wrong(variables: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
+def check_options(variables: Mapping[str, str]) -> None:
+    """Check the settings of `consume` that name neither a service nor the handler."""
+    for read in (
+        _consumer_name,
+        _subscription_id,
+        wants_details,
+        _auto_replay,
+        load_mistakes,
+        load_max_connections,
+        _retention,
+    ):
+        read(variables)
+
+
 def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     """Return a warning if the connection to the database is not protected by verified TLS, or None. No I/O.
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from receiver.handler.adapters import ADAPTERS
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterable, Mapping
     from contextlib import AbstractAsyncContextManager
 
     from orbit.mysql.pool import LanePool
@@ -32,6 +32,13 @@ class WorkOptions(NamedTuple):
     hostname: str | None
     beat: bool = False
     scheduler: str | None = None
+
+
+class Ignored(NamedTuple):
+    """A setting or an option that has no effect, with what to do about it."""
+
+    reason: str
+    todo: str
 
 
 class Companion(Protocol):
@@ -69,6 +76,14 @@ class Extension:
     def permissions(self, app: App) -> Collection[Permission]:
         """Return what the credential of `receiver work` needs for the framework."""
         return ()
+
+    def ignored(self, app: App, checked: Collection[str]) -> Iterable[Ignored]:
+        """Return what the framework accepts although it was meant for us. Settings named in `checked` are left out."""
+        return ()
+
+    def encryption_options(self, app: App) -> Mapping[str, object]:
+        """Return the option `encrypted` of the framework's tasks, by their names."""
+        return {}
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Apply the framework's settings to the App's worker. Raises InvalidConfiguration."""

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 from receiver.app.extension import Extension
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterable, Mapping
 
     from orbit.protocol.http.permissions import Permission
     from receiver.app.definition import App
-    from receiver.app.extension import Companion, WorkOptions
+    from receiver.app.extension import Companion, Ignored, WorkOptions
 
 _APP_MODULE: Final = "celery.app.base"
 """No Celery app can exist until this is imported."""
@@ -59,6 +59,22 @@ class CeleryExtension(Extension):
         from orbit.protocol.http.permissions import Permission
 
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
+
+    def ignored(self, app: App, checked: Collection[str]) -> Iterable[Ignored]:
+        """Check Celery's tasks, schedule and settings."""
+        if app.celery is None:
+            return ()
+        from receiver.celery.misspelt import ignored_in
+
+        return ignored_in(app.celery, checked)
+
+    def encryption_options(self, app: App) -> Mapping[str, object]:
+        """Read the attribute of each task."""
+        if app.celery is None:
+            return {}
+        from receiver.celery.encrypted import option_of
+
+        return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Follow the settings of Celery's worker."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery import alone, collecting, encrypted, in_tests, large, outages
+from receiver.celery import alone, collecting, encrypted, in_tests, large, misspelt, outages
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -85,6 +85,7 @@ def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
     message = encrypted.as_scheduled(celery, message)
     headers = message["headers"]
+    misspelt.warn_of_call(headers["task"], message["properties"])
     joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with in_tests.advising(celery):
         if (collector := collector_for(headers, joins=joins)) is not None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import click
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
@@ -10,6 +12,14 @@ from orbit.terminal.options import DRAIN, processes_options, queues_option
 from receiver.cli.celery_options import WorkCommand, loglevel_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import log_level_option, serving_options
+
+_wait_option: Final = click.option(
+    "--wait",
+    is_flag=True,
+    envvar="RECEIVER_WAIT",
+    show_envvar=True,
+    help="If MySQL or Orbit is unavailable at the start, wait for it instead of exiting.",
+)
 
 
 @click.command(
@@ -73,6 +83,7 @@ def demo() -> None:
     work="receiver.commands.consume:consume_command",
     epilog=examples("receiver consume --http 127.0.0.1:9464"),
 )
+@_wait_option
 @serving_options
 @log_level_option
 def consume() -> None:
@@ -116,6 +127,7 @@ def consume() -> None:
     type=DRAIN,
     help="How long started tasks may go on after a signal; by default 25s, and with Celery until they end.",
 )
+@_wait_option
 @serving_options
 @click.option(
     "--page-buttons",

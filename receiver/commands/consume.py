@@ -9,8 +9,10 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
 from receiver.commands.errors import log_end
+from receiver.commands.ignored import warn_of_ignored
 from receiver.commands.run import FAILURE, fail, read_settings, run
 from receiver.commands.serving import page_of
+from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, locate
 from receiver.settings import load_consume, warn_of_exposure
 
@@ -22,10 +24,14 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-def consume_command(http: Address | None, page: Address | None) -> None:
+def consume_command(http: Address | None, page: Address | None, *, wait: bool) -> None:
     """Consume with the settings of the environment."""
+    serve_page = page_of(page)
+    if wait:
+        wait_for_services(http)
     settings = read_settings(load_consume)
-    run_consume(settings, http=http, page=page_of(page))
+    warn_of_ignored(settings.handler)
+    run_consume(settings, http=http, page=serve_page)
 
 
 def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page: ServePage | None = None) -> None:

@@ -21,6 +21,7 @@ from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
+from receiver.commands.ignored import ignored_with
 from receiver.commands.orbit import orbit_variables
 from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, run
@@ -149,6 +150,12 @@ def _print(check: Check, *, as_json: bool) -> None:
     write_lines(line(members(typed), as_json=True) if as_json else typed.text())
 
 
+def _ignored_settings(settings: ConsumeSettings | None) -> list[Check]:
+    if found := ignored_with(None if settings is None else settings.handler):
+        return [Check(State.WARNING, "settings", ignored.reason, ignored.todo) for ignored in found]
+    return [] if settings is None else [Check(State.OK, "settings")]
+
+
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check. Checks that need a setting that is wrong are left out."""
     with importing_application():
@@ -157,8 +164,9 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         yield Check(State.FAILED, "settings", problem, todo)
     settings = None if problems else load_consume(variables)
     subscribed = False
+    for check in _ignored_settings(settings):
+        yield check
     if settings is not None:
-        yield Check(State.OK, "settings")
         settings, subscription = await _subscription(settings)
         subscribed = subscription.state is not State.FAILED
         yield subscription

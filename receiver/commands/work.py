@@ -33,10 +33,12 @@ from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.banner import Banner
 from receiver.commands.errors import log_end
+from receiver.commands.ignored import warn_of_ignored
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
 from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
 from receiver.commands.serving import dashboard_of
+from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
 from receiver.django.installed import is_running
@@ -76,6 +78,7 @@ def work(
     http: Address | None,
     page: Address | None,
     page_buttons: bool,
+    wait: bool,
 ) -> None:
     """Load the App, and run it until a signal arrives."""
     if name and celery_app:
@@ -91,11 +94,13 @@ def work(
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
     # Django's settings can have their variables.
-    beat, http, page, page_buttons = itemgetter("beat", "http", "page", "page_buttons")(current_options())
+    beat, http, page, page_buttons, wait = itemgetter("beat", "http", "page", "page_buttons", "wait")(current_options())
     if scheduler and not beat:
         raise click.UsageError("--scheduler needs --beat")
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
+    if wait:
+        wait_for_services(http, requests)
     settings = read_settings(load_consume)
     app = settings.handler
     assert isinstance(app, App)
@@ -118,6 +123,7 @@ def work(
     drain_s = _drain_s(drain, waits_for_tasks=requests is None and any(one.waits_for_tasks for one in companions))
     collect_less_often()
     warn_of_exposure(settings.dsn)
+    warn_of_ignored(app)
     if reason := doubt_about_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
     banner = Banner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")

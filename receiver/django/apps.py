@@ -6,6 +6,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
+from django.core import checks
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
@@ -29,9 +30,16 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         """Install the hooks for handlers and tests, and the check that refuses `outbox.task` inside `atomic`."""
         AT_BEGIN.add(_lend)
         BEFORE_TASK.add(_refuse_statements_in_atomic)
+        checks.register(_check_spelling)
         pre_migrate.connect(create_test_tables, sender=self)
         pre_migrate.connect(_create_tables_first, sender=self)
         post_migrate.connect(empty_test_outbox, sender=self)  # Django sends this signal after a flush too
+
+
+def _check_spelling(**_: object) -> list[Any]:
+    from receiver.django.checks import warnings  # a web process runs no checks
+
+    return warnings()
 
 
 def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any, bool]] = (), **_: object) -> None:

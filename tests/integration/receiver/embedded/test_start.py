@@ -31,6 +31,7 @@ async def test_it_says_what_it_serves_and_nothing_of_its_node(embedded):
         ("queues", "slow"),
         ("database", str(embedded.dsn)),
         ("page", page["url"]),
+        ("encrypted", 0),
     ]
     assert embedded.dsn.password not in str(worker.log)
     of_the_start = {"receiver.consume.run", "receiver.commands.work", "orbit.sdk.runner.service"}
@@ -64,5 +65,9 @@ async def test_a_terminal_gets_plain_lines_at_any_level(embedded):
         await process.wait()
         reading.close()
     lines = dict(line.split(maxsplit=1) for line in shown.decode().splitlines()[-5:])
-    assert (lines["worker"], lines["queues"], lines["tasks"]) == ("mail@shop", "celery, slow", "6")
+    assert (lines["worker"], lines["queues"], lines["tasks"]) == (
+        "mail@shop",
+        "celery, slow",
+        "6, of which 0 encrypted",
+    )
     assert lines["database"].startswith(str(embedded.dsn))

@@ -1,0 +1,50 @@
+"""The warnings about settings and task options that have no effect. The start, `doctor` and Django's `check` show them.
+
+They name what is wrong, but never a value, which may be a key.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit.runtime.settings import unless_blank
+from orbit.sdk.errors import InvalidConfiguration
+from receiver.app.definition import App
+from receiver.app.extension import EXTENSIONS, Ignored
+from receiver.encryption.keys import configured_keys, encrypts_all
+from receiver.setup.spelling import SETTINGS, setting_like
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+
+def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[Ignored]:
+    """Check the environment, the settings of a Django `project` or None, and the tasks of a handler that is an App."""
+    of_project = {name: getattr(project, name) for name in dir(project) if name.isupper() and setting_like(name)}
+    of_environment = {name: text for name in variables if (text := unless_blank(variables, name))}
+    found = [*_misspelt_settings(of_environment, of_project), *_invalid_encryption()]
+    if isinstance(handler, App):
+        checked = of_project.keys() | of_environment.keys()
+        for extension in EXTENSIONS:
+            found += extension.ignored(handler, checked)
+    return found
+
+
+def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[str, object]) -> Iterator[Ignored]:
+    given = {**of_environment, **of_project}
+    for name in sorted(given.keys() - set(SETTINGS)):
+        if (meant := setting_like(name)) is None:
+            continue
+        # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
+        is_passed_on = meant in given and (given[meant] or name not in of_project or not given[name])
+        if not is_passed_on:
+            yield Ignored(f"{name} is not a setting of Result Inbox", f"did you mean {meant}?")
+
+
+def _invalid_encryption() -> Iterator[Ignored]:
+    """These are only read when a task is sent, so nothing else would report them now."""
+    for read in (encrypts_all, configured_keys):
+        try:
+            read()
+        except InvalidConfiguration as error:
+            yield Ignored(str(error), "correct it, or tasks cannot be sent")

@@ -1,0 +1,64 @@
+"""Find the options that were meant for us, but have no effect. Celery accepts any name for an option or a setting."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
+from logging import getLogger
+from typing import Any, Final
+
+from orbit.protocol.encrypted import ENCRYPTED
+from receiver.app.extension import Ignored
+from receiver.encryption.keys import ALL_SETTING
+from receiver.setup.spelling import option_like, setting_like
+
+_OF_CALL: Final = (ENCRYPTED, "transactional")
+_OF_TASK: Final = (*_OF_CALL, "exactly_once")
+
+_standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
+
+
+def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
+    """Check an app's tasks, schedule and settings. `checked` has the names in the environment and Django's settings."""
+    for name, task in sorted(celery.tasks.items()):
+        attributes = _attributes_of(task)
+        yield from _misspelt(f"task {name}", attributes, _OF_TASK)
+        if type(attributes.get(ENCRYPTED)) in {str, int}:
+            yield Ignored(f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?")
+    for entry in (celery.conf.beat_schedule or {}).values():
+        if isinstance(entry, Mapping):  # its name can have secret arguments
+            yield from _misspelt(f"periodic task {entry.get('task')}", entry.get("options") or {}, _OF_CALL)
+    of_transport = celery.conf.broker_transport_options or {}
+    yield from _misspelt("broker_transport_options", of_transport, ("transactional",))
+    for name in of_transport:
+        if option_like(str(name), (ENCRYPTED, "encrypt_all")):
+            yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ALL_SETTING}?")
+    for name in sorted(map(str, celery.conf.keys())):
+        if name not in checked and (meant := setting_like(name)) and meant not in checked:
+            yield Ignored(f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings")
+
+
+def warn_of_call(name: str, options: Mapping[str, object]) -> None:
+    """Log each misspelt option of a call, once for each task. No check at the start can see these."""
+    for ignored in _misspelt(f"a call of task {name}", options, _OF_CALL):
+        _warn_once(ignored)
+
+
+@lru_cache(maxsize=1000)
+def _warn_once(ignored: Ignored) -> None:
+    _standard_log.warning("%s; %s", *ignored)
+
+
+def _attributes_of(task: Any) -> dict[str, object]:
+    """Read the dictionaries, so that no property of the application runs."""
+    return {name: value for owner in (*reversed(task.__class__.__mro__), task) for name, value in vars(owner).items()}
+
+
+def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...]) -> Iterator[Ignored]:
+    """All our options are True or False, so a method `encrypt` is no near miss."""
+    for name, value in given.items():
+        if isinstance(value, bool) and (meant := _option_like(name, options)) and meant not in given:
+            yield Ignored(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
+
+
+_option_like: Final = lru_cache(maxsize=1000)(option_like)

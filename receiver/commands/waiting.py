@@ -1,0 +1,118 @@
+"""`--wait`: stay alive, but not ready, until MySQL and a separate Orbit answer. The usual start follows.
+
+This comes first, and leaves no socket open, because `receiver work` forks its children before it connects to anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.protocol.backoff import reconnect_delay
+from orbit.runtime.logs import get_logger
+from orbit.runtime.monitor import alive, health, monitoring
+from orbit.runtime.shutdown import HARD_S, shutdown_signals
+from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
+from receiver.commands.errors import sentence
+from receiver.commands.reload import drain_on_request
+from receiver.commands.run import read_settings, run
+from receiver.consume.run import NOT_AVAILABLE
+from receiver.django.installed import is_embedded
+from receiver.embedded.access import may_be_embedded
+from receiver.inbox.state import CALL_S
+from receiver.settings import check_options, load, load_dsn
+from receiver.setup.binding import unless_older
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.dsn import DSN
+    from orbit.runtime.monitor import Address, Page
+    from receiver.settings import Settings
+
+_LONGEST_PAUSE_S: Final = 3.0
+_PING: Final = Statement("SELECT 1")
+
+_log: Final = get_logger(__name__)
+
+
+def wait_for_services(http: Address | None, requests: int | None = None) -> None:
+    """Return once the services answer. A signal ends the process with 0, and a wrong setting as at any start.
+
+    `requests` is the pipe by which --reload stops its child.
+    """
+    if not run(_wait(read_settings(_services_in), http, requests)):
+        _log.info("stopped before any delivery was taken")
+        raise SystemExit(0)
+
+
+@dataclass(slots=True)
+class _Services:
+    dsn: DSN
+    separate: Settings | None
+    problems: dict[str, str | None] = field(default_factory=dict)
+
+    async def until_available(self) -> None:
+        """Raise DatabaseError or OrbitError if a service answers with a refusal. Safe to cancel."""
+        for attempt in count():
+            self._note("database", await _outage_of_database(self.dsn))
+            if self.separate is not None:
+                self._note("orbit", await _outage_of_orbit(self.separate))
+            if not any(self.problems.values()):
+                return
+            await asyncio.sleep(reconnect_delay(attempt, random.random(), _LONGEST_PAUSE_S))  # noqa: S311 - only jitter
+
+    def _note(self, service: str, problem: str | None) -> None:
+        if problem is not None and problem != self.problems.get(service):
+            _log.warning("waiting to start", service=service, reason=problem)
+        self.problems[service] = problem
+
+    async def readiness(self) -> Page:
+        """The page has no login, so only the log has the reasons with their addresses."""
+        checks = {service: problem and "not available" for service, problem in self.problems.items()}
+        return health({"start": "waiting", **checks})
+
+
+def _services_in(variables: Mapping[str, str]) -> _Services:
+    check_options(variables)
+    separate = None if may_be_embedded(variables, asked_for=is_embedded()) else load(variables)
+    return _Services(load_dsn(variables), separate)
+
+
+async def _wait(services: _Services, http: Address | None, requests: int | None) -> bool:
+    with shutdown_signals() as shutdown:
+        drain_on_request(requests, shutdown, HARD_S)
+        async with (
+            nullcontext() if http is None else monitoring(http, {"/livez": alive, "/readyz": services.readiness})
+        ):
+            await shutdown.unless(services.until_available())
+        return not shutdown.drain.is_set()
+
+
+async def _outage_of_database(dsn: DSN) -> str | None:
+    try:
+        async with Lane(dsn, name="receiver-wait") as lane:
+            await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_S)
+    except DatabaseError as error:
+        if not error.kind.passes:
+            raise
+        return sentence(error)
+    return None
+
+
+async def _outage_of_orbit(settings: Settings) -> str | None:
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            await unless_older(client.get_permissions())
+    except (HTTPError, InvalidResponse, TransportError) as error:
+        if isinstance(error, HTTPError | InvalidResponse) and error.status not in NOT_AVAILABLE:
+            raise
+        return sentence(error)
+    return None

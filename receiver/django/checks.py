@@ -1,0 +1,27 @@
+"""Django's system check for misspelt settings and task options."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+
+from django.conf import settings
+from django.core import checks
+
+from orbit.runtime.settings import SettingsError
+from receiver.app.misspelt import find_ignored
+from receiver.django.project import app
+
+
+def warnings() -> list[checks.Warning]:
+    """Return the warnings. Only `manage.py check` imports the tasks, because `migrate` runs the checks too."""
+    handler = None
+    if sys.argv[1:2] == ["check"]:
+        from receiver.django.discovery import discover
+
+        with suppress(SettingsError):  # a worker reports this, and a web server's image may lack what tasks import
+            discover(app)
+            handler = app
+    found = find_ignored(os.environ, settings, handler)
+    return [checks.Warning(ignored.reason, hint=ignored.todo, id="receiver.W001") for ignored in found]

@@ -1,0 +1,76 @@
+"""Recognise a name that was probably meant to be one of our settings or task options. No I/O.
+
+An unknown name is no mistake in itself: Kubernetes sets RECEIVER_SERVICE_HOST, and an application may have its own
+RECEIVER_EMAIL. So a name only counts if it has all the words of ours, and no others. It is reported, but never used.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+_SECRETS: Final = (
+    *("ORBIT_MYSQL_DSN", "ORBIT_PAGE_TOKEN", "ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_PRUNE_DSN", "ORBIT_TOKEN"),
+    *("ORBIT_SANDBOX_MYSQL_DSN", "RECEIVER_ENCRYPTION_KEYS", "RECEIVER_PAGE_TOKEN"),
+)
+SETTINGS: Final = (
+    *_SECRETS,
+    *(f"{name}_FILE" for name in _SECRETS),
+    *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE", "ORBIT_CREDENTIALS_FILE", "ORBIT_LEASE"),
+    *("ORBIT_LOG_TRACEBACKS", "ORBIT_METRICS", "ORBIT_MYSQL_WAIVE", "ORBIT_PAGE", "ORBIT_QUEUE_ID"),
+    *("ORBIT_SANDBOX_CACHE", "ORBIT_SANDBOX_MYSQL_VERSION", "ORBIT_SUBSCRIPTION_ID", "ORBIT_TABLES", "ORBIT_URL"),
+    *("RECEIVER_ACCEPT_OUTSIDE_WRITES", "RECEIVER_AUTO_REPLAY", "RECEIVER_BEAT", "RECEIVER_DATABASE"),
+    *("RECEIVER_ENCRYPT_ALL", "RECEIVER_HANDLER", "RECEIVER_HTTP", "RECEIVER_MAX_CONNECTIONS", "RECEIVER_NAME"),
+    *("RECEIVER_PAGE", "RECEIVER_PAGE_BUTTONS", "RECEIVER_RETENTION", "RECEIVER_SHARED_OUTBOX"),
+    *("RECEIVER_TASK_DEFAULTS", "RECEIVER_WAIT"),
+)
+
+_NAME: Final = re.compile(r"(?:CELERY_|DJANGO_)?(ORBIT_RECEIVER|ORBIT|RECEIVER)_(.+)")
+_ENDING: Final = re.compile(r"(?:ION|ED|S)$")
+_SHORT_WORD: Final = 4
+"""One other letter in so short a word usually makes another word, as in RECEIVER_HTTPS or RECEIVER_AGE."""
+
+
+def setting_like(name: str) -> str | None:
+    """Return the setting that a name is or resembles, or None."""
+    if name in SETTINGS:
+        return name
+    prefix, rest = _parts(re.sub(r"REC(?:IE|E|I)VER_", "RECEIVER_", name.strip().upper().replace("-", "_")))
+    if not prefix:
+        return None
+    similar = [setting for setting in SETTINGS if _resembles(rest, _parts(setting)[1])]
+    same_prefix = [setting for setting in similar if _parts(setting)[0] == prefix]
+    # Our prefixes are easy to confuse. But RECEIVER_URL or RECEIVER_QUEUE_ID may well be the application's own name.
+    is_distinctive = prefix == "ORBIT_RECEIVER" or ("_" in rest and not rest.endswith(("_ID", "_FILE")))
+    return max(same_prefix or (similar if is_distinctive else ()), default=None)  # RECEIVER_ wins over ORBIT_
+
+
+def option_like(name: str, options: Iterable[str]) -> str | None:
+    """Return the option that a name is or resembles, or None."""
+    return next((option for option in options if _resembles(name.upper(), option.upper())), None)
+
+
+def _parts(name: str) -> tuple[str, str]:
+    found = _NAME.fullmatch(name)
+    return (found[1], found[2]) if found else ("", "")
+
+
+def _resembles(given: str, ours: str) -> bool:
+    if given.startswith("_"):
+        return False
+    if given.replace("_", "") == ours.replace("_", ""):
+        return True
+    words, our_words = given.split("_"), ours.split("_")
+    return len(ours) > _SHORT_WORD and len(words) == len(our_words) and all(map(_is_same_word, words, our_words))
+
+
+def _is_same_word(given: str, ours: str) -> bool:
+    if _ENDING.sub("", given) == _ENDING.sub("", ours):
+        return True
+    # This finds a letter that is missing, added, wrong or in the wrong place.
+    return not _shortened(given).isdisjoint(_shortened(ours))
+
+
+def _shortened(word: str) -> set[str]:
+    return {word, *(word[:index] + word[index + 1 :] for index in range(len(word)))}
