@@ -1,7 +1,7 @@
 # One image for `receiver` and for `orbit serve`:
 #
 #   docker build -f deploy/Dockerfile -t result-inbox .
-#   docker run --read-only --env-file receiver.env result-inbox consume
+#   docker run --read-only --env-file receiver.env result-inbox consume --wait
 #   docker run --read-only --env-file orbit.env --entrypoint orbit result-inbox serve --listen 0.0.0.0:8080
 FROM python:3.14-slim AS build
 WORKDIR /src
@@ -21,4 +21,4 @@ USER 10001:10001
 # `receiver work` needs up to 28 seconds, so give it 35.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["receiver"]
-CMD ["consume"]
+CMD ["consume", "--wait"]

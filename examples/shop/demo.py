@@ -55,7 +55,7 @@ async def order_and_wait() -> None:
 
 async def main() -> None:
     async with asyncio.timeout(60), serve(warehouse) as os.environ["SHOP_WEBHOOK_URL"]:
-        worker = await asyncio.create_subprocess_exec("receiver", "work", "examples.shop.tasks:app")
+        worker = await asyncio.create_subprocess_exec("receiver", "work", "examples.shop.tasks:app", "--wait")
         try:
             await order_and_wait()
         finally:
