@@ -264,6 +264,12 @@ repairs: $(installed) ## Mix restores, renames, prunes and replays at random, an
 	@python -m tests.support.repairs.chains $(SEED) $(SEQUENCES)
 	@python -m tests.support.repairs.flows $(SEED) $(SEQUENCES)
 
+CANVASES ?= 200
+
+.PHONY: canvases
+canvases: $(installed) ## Compare random chains, groups and chords with Celery on Redis: SEED=7 CANVASES=1000
+	@python -m tests.support.canvases $(SEED) $(CANVASES)
+
 .PHONY: failover
 failover: $(installed) ## Kill, cut off and restart the servers of a replicated MySQL at work, and print figures
 	@python -m tests.support.failover

@@ -1,0 +1,53 @@
+"""The differences that docs/reference/celery.md declares. Any other is a fault.
+
+Those that change which tasks run are in `amended`. Each rule here only lets one fact of ours stand for one of Celery's.
+"""
+
+import itertools
+import re
+from collections import Counter
+
+from tests.support.canvases.verdicts import Verdict
+
+INNER_CHORD = "a failed chord fails its outer chord"
+REVOKED_CHAIN = "a revoked step fails the chord of its chain"
+UNREACHED_STEP = "a failed step fails the chord of its chain, whatever follows it"
+UNSTORED_MEMBER = "a chord with nested groups needs no stored results"
+SAME_POSITION = "members with the same position have no fixed order"
+
+
+def judge(plan, theirs, ours):
+    compared = Counter(fact for fact in theirs if fact.kind != "declared")
+    verdict = Verdict(plan, theirs, ours, compared - Counter(ours), Counter(ours) - compared)
+    verdict.declared = {fact.subject for fact in theirs if fact.kind == "declared"} - RULES.keys()
+    for their, our in itertools.product(verdict.only_theirs, verdict.only_ours):
+        count = min(verdict.only_theirs[their], verdict.only_ours[our])
+        if not count or (their.kind, their.subject) != (our.kind, our.subject):
+            continue
+        if kind := next((kind for kind, rule in RULES.items() if rule(verdict, their, our)), None):
+            verdict.declared.add(kind)
+            verdict.only_theirs -= {their: count}
+            verdict.only_ours -= {our: count}
+    return verdict
+
+
+def _differs_in_order(verdict, their, our):
+    has_tie = any(fact.subject == SAME_POSITION for fact in verdict.theirs)
+    return has_tie and sorted(re.findall(r"\w+|\S", their.detail)) == sorted(re.findall(r"\w+|\S", our.detail))
+
+
+def _lacks_retry_state(verdict, their, our):
+    has_retrying_body = any(plan.has("once") and plan.has("retries") for plan in _sharing_id(verdict, their))
+    return has_retrying_body and their.kind == "state" and their.detail == "RETRY null" and our.detail == "PENDING null"
+
+
+def _sharing_id(verdict, fact):
+    """The task that a fact is about, and the tasks of its replacement."""
+    named = [plan for plan in verdict.plan.walk() if plan.name == fact.subject]
+    return named + [inner for plan in named for replacement in plan.becomes for inner in replacement.walk()]
+
+
+RULES = {
+    SAME_POSITION: _differs_in_order,
+    "the retry of an exactly_once body stores no state": _lacks_retry_state,
+}
