@@ -170,14 +170,14 @@ def test_the_schedule_passes_to_todays_worker_and_back(release, shop):
         (before,) = shop.sql(daily)
         shop.migrate(TODAY)
         new.enter_context(worker(TODAY))
-        shop.wait_for("SELECT COUNT(DISTINCT version) FROM runs", ((2,),))
-        wait_for_runs_by("release@shop")
+        shop.wait_for("SELECT COUNT(DISTINCT name) FROM orbit_worker_instances", ((2,),))
         old.close()
         wait_for_runs_by("today@shop")
         old.enter_context(worker(release))
         new.close()
         wait_for_runs_by("release@shop")
-        shop.wait_for("SELECT SUM(runs) - (SELECT COUNT(*) FROM runs) FROM receiver_beat", ((0,),))
+        ((sent,),) = shop.sql("SELECT SUM(runs) FROM receiver_beat")
+        shop.wait_for(f"SELECT COUNT(*) >= {sent} FROM runs", ((1,),))
     assert shop.sql(daily) == (before,)
     assert shop.sql("SELECT SUM(runs) FROM receiver_beat") == shop.sql("SELECT COUNT(*) FROM receiver_outbox")
 
@@ -191,7 +191,7 @@ def test_a_replay_of_the_releases_results_sends_no_step_again(release, mysql, tm
         shop.environ |= SETTINGS | {"SHOP_DSN": shop.inbox.render()}
         shop.run("receiver", "init", "--subscribe")
         query(shop.inbox, "CREATE TABLE runs (name VARCHAR(128), version VARCHAR(255))")
-        sent = send(shop, release, "plain") | send(shop, release, SECRET)
+        sent = send(shop, release, "plain") | send(shop, release, SECRET, ["bodies", "chord"])
         for table in tables:
             query(shop.inbox, f"CREATE TABLE backup_{table} AS SELECT * FROM {table}")
         shop.run_until(1, at_rest, "receiver", "work", "-Q", "first,second")

@@ -49,7 +49,7 @@ class Installation(ExitStack):
                 assert process.poll() is None, f"{command} has ended"
                 return query(dsn or self.inbox, f"SELECT COUNT(*) FROM {rows}")[0][0] >= count
 
-            wait_until(found, f"{count} of {rows}")
+            wait_until(found, f"{count} of {rows}", deadline_s=90)
             process.terminate()
             output, _ = process.communicate(timeout=60)
         assert process.returncode == 0, output

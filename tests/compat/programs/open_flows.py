@@ -25,7 +25,7 @@ app = Celery("shop", broker_transport="receiver.celery:Transport", backend="rece
 app.conf.task_default_queue = "first"
 app.conf.task_queues = [Queue(name, routing_key=name) for name in ("first", "second")]
 app.conf.beat_schedule = {
-    "often": {"task": "shop.tick", "schedule": 0.5, "args": ["often"]},
+    "often": {"task": "shop.tick", "schedule": 1, "args": ["often"]},
     "daily": {"task": "shop.tick", "schedule": 86_400, "args": ["daily"]},
 }
 engine = create_engine(os.environ["SHOP_DSN"].replace("mysql://", "mysql+pymysql://"), poolclass=NullPool)

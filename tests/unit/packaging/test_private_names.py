@@ -9,9 +9,11 @@ import pkgutil
 import re
 from collections import namedtuple
 from importlib.machinery import PathFinder
+from inspect import signature
 from pathlib import Path
 
 import pytest
+from celery import Celery
 
 from tests.support.checkout import ROOT
 
@@ -26,8 +28,9 @@ OF_LIBRARIES = {
     "asyncio.streams": "_buffer _maybe_resume_transport",
     "billiard.process": "_identity",
     "celery._state": "_get_active_apps get_current_worker_task",
-    "celery.backends.base": """_delete_group _forget _get_result_meta _get_task_meta_for _restore_group _save_group
-        _store_result""",
+    "celery.app.task": "__trace__",
+    "celery.backends.base": """_call_task_errbacks _delete_group _forget _get_result_meta _get_task_meta_for
+        _restore_group _save_group _store_result""",
     "celery.local": "_get_current_object",
     "celery.utils.dispatch.signal": "_live_receivers",
     "concurrent.futures.thread": "_threads",
@@ -40,6 +43,7 @@ OF_LIBRARIES = {
     "django_tasks.base": "_return_value",
     "kombu.transport.virtual.base": "_get _inplace_augment_message _lookup _purge",
     "multiprocessing.process": "_identity",
+    "pydantic.main": "__pydantic_decorators__ __pydantic_root_model__",
     "pymysql.connections": "_execute_command _read_packet _read_timeout _result _secure",
     "pymysql.cursors": "_get_db _result",
     "sqlalchemy.connectors.asyncio": "_async_soft_close",
@@ -77,7 +81,7 @@ def defined_in(node, owner=""):
             | ast.Name(id=name, ctx=ast.Store())
             | ast.Attribute(attr=name, ctx=ast.Store())
         ):
-            yield f"_{owner.lstrip('_')}{name}" if name.startswith("__") else name
+            yield f"_{owner.lstrip('_')}{name}" if name.startswith("__") and not name.endswith("__") else name
     for child in ast.iter_child_nodes(node):
         yield from defined_in(child, owner)
 
@@ -97,6 +101,16 @@ def test_a_library_still_has_its_names(module):
 @pytest.mark.parametrize("owner", OF_PYTHON)
 def test_python_still_has_its_names(owner):
     assert set(OF_PYTHON[owner].split()) - set(dir(pkgutil.resolve_name(owner))) == set()
+
+
+def test_a_task_of_celery_still_has_the_signature_of_its_function():
+    """Celery sets this name through a dictionary, so its source does not show it."""
+    with Celery(set_as_current=False) as app:
+
+        @app.task(shared=False)
+        def errback(request, exc, traceback): ...
+
+        assert list(signature(errback.__header__).parameters) == ["request", "exc", "traceback"]
 
 
 def test_each_private_attribute_that_the_product_does_not_define_is_listed():
