@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
@@ -54,10 +55,12 @@ def parse_celery_id(text: str) -> str:
 def spellings_of(typed: str) -> list[str]:
     """Return the ids that a person can mean by this text, in the order in which to search them.
 
-    Celery writes its UUIDs in lower case, and other programs show them in capitals. But an application's own id can
-    have capitals too, so the exact text comes first.
+    Celery writes its UUIDs in lower case and with hyphens. Other programs show them in capitals or without hyphens, as
+    a UUID column of Django does. But an application's own id can have any of these forms, so the exact text is first.
     """
-    return [typed, typed.lower()] if _UUID.fullmatch(typed) and typed != typed.lower() else [typed]
+    if not _UUID.fullmatch(typed):
+        return [typed]
+    return list(dict.fromkeys([typed, typed.lower(), str(UUID(typed)), UUID(typed).hex]))
 
 
 def status_of(state: str, error_code: object = None, uncommitted: object = None) -> str:

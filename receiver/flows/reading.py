@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
 from receiver.flows import joins
 from receiver.flows.checks import LONGEST_S
 from receiver.flows.chords import join_id_of
@@ -95,7 +95,7 @@ BY_CALLBACK: Final = sql(
     f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM {_BLOCKED}"
     f" ORDER BY due_at DESC LIMIT {SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
-    f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) = $id ORDER BY newest.due_at DESC LIMIT 1"
+    f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
 """No check of a chord is ever due, so the chords are the last of the blocked rows."""
 NEW_KEYS: Final = sql(
@@ -278,11 +278,13 @@ class Flows:
     async def find(self, text: str) -> Flow | None:
         """Return a flow with its members, by its task's key, or by the id of a chord's group or of its callback."""
         flows = await self.of_keys([text]) if text.isascii() else []
+        ids = spellings_of(text)
         if not flows:
-            chords = [Join._make(row) for row in await self._fetch(JOINS, ids=[join_id_of(stored_id(text))])]
+            join_ids = [join_id_of(stored_id(spelling)) for spelling in ids]
+            chords = [Join._make(row) for row in await self._fetch(JOINS, ids=join_ids)]
             flows = [await self._of_chord(one) for one in chords if one.state in OPEN]
         for queue_id in () if flows else (self._queue_id, NO_QUEUE):
-            flows += await self.of_keys([key for (key,) in await self._fetch(BY_CALLBACK, queue_id=queue_id, id=text)])
+            flows += await self.of_keys([key for (key,) in await self._fetch(BY_CALLBACK, queue_id=queue_id, ids=ids)])
         return await self.with_members(flows[0]) if flows else None
 
     async def _of_chord(self, join: Join) -> Flow:

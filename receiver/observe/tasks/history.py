@@ -37,7 +37,7 @@ AUDITED: Final = 10
 """People's decisions are read for so many of the last runs."""
 _ATTEMPTS_MOST: Final = 100
 
-WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id = $id AND part = ''")
+WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
 """The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
 
 
@@ -132,7 +132,8 @@ async def _in_outbox(reader: Reader, text: str) -> Task | None:
 
 async def find_earlier_step(reader: Reader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
-    rows = await if_migrated(Rows(reader.lanes, {}, ANSWER_S).fetch(WRITER_OF_STATE, id=stored_id(text)))
+    ids = [stored_id(spelling) for spelling in spellings_of(text)]
+    rows = await if_migrated(Rows(reader.lanes, {}, ANSWER_S).fetch(WRITER_OF_STATE, ids=ids))
     found = await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
     return found and await _last_run(reader, found)
 
