@@ -11,6 +11,7 @@ from msgspec import UNSET
 from orbit.cli.run import run, say
 from orbit.protocol.http.tasks import Page
 from orbit.sdk import InvalidRequest, OrbitClient
+from orbit.terminal.lines import Members
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 
@@ -18,6 +19,7 @@ PAGE: Final = 100
 """The number of entries in one request."""
 
 P = TypeVar("P", bound=Page)
+S = TypeVar("S", bound=msgspec.Struct)
 T = TypeVar("T")
 
 
@@ -58,16 +60,18 @@ def chained(
 def print_list(
     out: Printer,
     read: Callable[[OrbitClient, str | None, int], Awaitable[P]],
-    entries: Callable[[P], Iterable[msgspec.Struct]],
+    entries: Callable[[P], Iterable[S]],
     *,
     after: str | None,
     limit: int,
     nothing: str,
     then: Callable[[OrbitClient, bool], Awaitable[None]] | None = None,
+    extra: Callable[[OrbitClient, S], Awaitable[Members]] | None = None,
 ) -> None:
     """Print at most `limit` entries after a position, and say how to continue. Ends the process like `run`.
 
     `nothing` is for people if there are no entries. `then` runs after the list, and learns whether all of it was read.
+    `extra` returns further fields for an entry.
     """
 
     async def work(client: OrbitClient) -> None:
@@ -77,7 +81,7 @@ def print_list(
                 page = await read(client, place, min(left, PAGE))
                 shown = list(entries(page))
                 for one in shown:
-                    out(one)
+                    out(one, await extra(client, one) if extra else None)
                 left -= len(shown)
                 if page.next is UNSET:
                     place = None

@@ -16,18 +16,19 @@ from orbit.cli.misses import misses
 from orbit.cli.pages import PAGE, chained, print_list
 from orbit.cli.run import Failed, after_option, limit_option, run, say
 from orbit.cli.selection import TOO_OLD, Kind, Selection, selection_options, was_retried
+from orbit.cli.task_names import NAME, TaskNames
 from orbit.cli.watch import TASK_FIRST
 from orbit.protocol.http.causes import has_place
 from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.examples import examples
-from orbit.terminal.lines import Members, members, printable, word
+from orbit.terminal.lines import Members, members, plain, printable, word
 from orbit.terminal.printer import Printer, json_option
 from orbit.terminal.shell import option
 
 _COUNTED: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED)
-_COLUMNS: Final = ("uncommitted", "cause", "retried", "handler", "state", "key")
+_COLUMNS: Final = ("uncommitted", "cause", "retried", NAME, "handler", "state", "key")
 
 
 @click.command(
@@ -81,6 +82,8 @@ def list_tasks(
 
     `cause` says why a task has not succeeded, and `retried` whether a retry has replaced it. In a terminal, the numbers
     of open tasks by handler and cause follow, each with the command that retries them.
+
+    A Celery task has a `name` if that differs from its `handler`, such as one with letters beyond ASCII.
     """
     chosen = [state for state in TaskState if state.value in states]
     listed, counted = chosen or [TaskState.NEEDS_REVIEW], chosen or _COUNTED
@@ -128,6 +131,7 @@ def list_tasks(
         if keys
         else f"there are no {'such ' if narrowed else ''}tasks in the state {' or '.join(one.value for one in listed)}",
         then=explain,
+        extra=TaskNames().of_task,
     )
 
 
@@ -148,11 +152,13 @@ async def _print_causes(
             raise Failed(TOO_OLD) from None
         raise
     groups = [one for one in counted if selection.has_kind(Kind.of_group(one)) and (one.open or not only_open)]
+    names = TaskNames()
     for group in groups:
+        name = await names.of_group(client, group)
         if out.for_people:  # a table would wrap the command, and it could not be pasted
-            write_lines(_in_words(group))
+            write_lines(_in_words(group, name))
         else:
-            out.members(_members(group))
+            out.members(_members(group) | name)
     if out.for_people and not groups:
         say("there are no such tasks that failed or need review")
     for miss in misses(selection, {Kind.of_group(one) for one in counted}):
@@ -165,7 +171,9 @@ async def _say_causes(client: OrbitClient, states: Collection[TaskState], select
     with suppress(OrbitError):  # the list is complete without the numbers, which an older node does not have
         counted = await _groups(client, states)
         if groups := [one for one in counted if one.open and selection.has_kind(Kind.of_group(one))]:
-            say("\n".join(["", *map(_in_words, groups)]))
+            names = TaskNames()
+            lines = [_in_words(group, await names.of_group(client, group)) for group in groups]
+            say("\n".join(["", *lines]))
 
 
 async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[TaskCause]:
@@ -183,9 +191,10 @@ def _members(group: TaskCause) -> Members:
     return given
 
 
-def _in_words(group: TaskCause) -> str:
+def _in_words(group: TaskCause, named: Members) -> str:
+    name = plain(named[NAME]) if named else group.handler
     retried = f", {group.retried} retried" if group.retried else ""
-    head = printable(f"{group.state.value} {group.handler}: {group.cause}: {group.open} open{retried}")
+    head = printable(f"{group.state.value} {name}: {group.cause}: {group.open} open{retried}")
     return f"{head}\n  after the repair, run: {printable(_repair(group))}" if group.open else head
 
 

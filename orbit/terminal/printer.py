@@ -43,9 +43,9 @@ class Printer:
         self.for_people = not (as_json or one_by_one) and sys.stdout is not None and sys.stdout.isatty()
         self._rows: list[Members] | None = None
 
-    def __call__(self, value: msgspec.Struct | msgspec.Raw) -> None:
-        """Print one object."""
-        self.members(shown(members(value), first=self._first, documents=self._documents))
+    def __call__(self, value: msgspec.Struct | msgspec.Raw, extra: Members | None = None) -> None:
+        """Print one object, with any `extra` members at its end."""
+        self.members(shown(members(value), first=self._first, documents=self._documents) | (extra or {}))
 
     def members(self, given: Members) -> None:
         """Print all given members in their order."""
