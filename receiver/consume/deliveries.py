@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit import tracing
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
-from orbit.runtime.task_logs import id_label
+from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.app.exactly_once import CELERY_BODIES, versions_in
+from receiver.django.installed import HANDLER as DJANGO_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
@@ -251,6 +253,15 @@ def _about(entry: Entry) -> dict[str, str]:
     return names | id_label(entry.event.labels)
 
 
+def _task_names(entry: Entry) -> dict[str, str]:
+    """Return the task's name and Celery's id, in the fields that the task's own log records have."""
+    name, labels = entry.event.handler, entry.event.labels
+    if name in CARRIERS or name == DJANGO_HANDLER:
+        name = labels.get(TASK_LABEL, name)
+    fields = {"task_name": name, **id_label(labels)} if name else {}
+    return {field: escaped(value) for field, value in fields.items()}
+
+
 def _report(
     tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **facts: Any
 ) -> None:
@@ -268,6 +279,7 @@ def _report(
             "task_version": one.event.task_version,
             "delivery_attempt": one.attempt,
             **facts,
+            **_task_names(one),
         }
         for one in entries
     ]
