@@ -15,6 +15,7 @@ from orbit.runtime.advice import as_typed
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
 from receiver.handler.guard import Advice
+from receiver.inbox.cause import HasSubject
 
 DIGEST_LENGTH: Final = 16
 RESTORE_KEY: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
@@ -25,7 +26,7 @@ _OVERHEAD: Final = 64
 """More than the id, the nonce and the cipher's tag add."""
 
 
-class KeyMissing(InvalidConfiguration):
+class KeyMissing(InvalidConfiguration, HasSubject):
     """This process lacks the key of a ciphertext. Another process, or a later deploy, can have it."""
 
 
@@ -55,6 +56,7 @@ def decrypt(ciphertext: str) -> bytes:
     if key is None:
         missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
         missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))  # only this is logged for a result
+        missing.subject = key_id if key_id.isalnum() else ""  # a damaged text can begin with anything
         raise missing
     try:
         data = b64decode(ciphertext.partition(":")[2])

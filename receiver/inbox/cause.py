@@ -19,6 +19,12 @@ class Cause(NamedTuple):
     errno: int | None
 
 
+class HasSubject(Exception):
+    """An exception of ours that a cause names as `CLASS(SUBJECT)`, so that no application's class is taken for it."""
+
+    subject: str = ""
+
+
 def signature(exception: str, errno: int | None, line: str) -> str:
     """Return the part of a cause that says what a handler has raised, and where."""
     return f"{exception}{'' if errno is None else _ERRNO + str(errno)} at {line}"

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
-from receiver.inbox.cause import signature
+from receiver.inbox.cause import HasSubject, signature
 
 if TYPE_CHECKING:
     from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
@@ -164,7 +164,8 @@ class HandlerFailed(EventRefused):
     @property
     def signature(self) -> str:
         """What was raised, and where. It is the same for all events that fail in the same way."""
-        return signature(self.exception, self.errno, self.line)
+        subject = f"({cast('HasSubject', self.error).subject})" if issubclass(type(self.error), HasSubject) else ""
+        return signature(self.exception + subject, self.errno, self.line)
 
     @property
     def cause(self) -> str:

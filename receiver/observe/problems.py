@@ -271,7 +271,7 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
         if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
-        if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__} "):
+        if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
             repair = f"`receiver quarantine list` names the key. {RESTORE_KEY}"
         if cause.startswith(_TOO_SLOW):
             repair += _RESUBMIT

@@ -26,7 +26,6 @@ _MEANINGS: Final = {
     "INVALID_PAYLOAD": "Its arguments do not fit its function, so a retry only helps after a deploy.",
     "TASK_NOT_LOADED": "The workers that got it did not have its code.",
     "KEY_MISSING": _NO_KEY,
-    KeyMissing.__name__: _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",
@@ -36,5 +35,7 @@ _CRASH: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 def meaning_of(cause: str) -> str:
     """Return a sentence, or an empty text if the cause speaks for itself."""
+    if cause.startswith(f"{KeyMissing.__name__}("):  # only ours has the id of a key
+        return _NO_KEY
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH.fullmatch(code) else "")
