@@ -25,6 +25,21 @@ log_level_option: Final = click.option(
 http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
 
 
+def last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
+    """The callback for a selecting option that takes one value. Give it `multiple=True`.
+
+    Earlier releases took the last value. A script must neither fail now nor change more than before, so this warns.
+    """
+    warned = context.meta.setdefault(f"{__name__}.warned", set())  # a LazyCommand parses its arguments twice
+    if len(set(values)) > 1 and option.name not in warned:
+        warned.add(option.name)
+        click.echo(f"only the last {option.opts[0]} is used; run the command once for each", err=True)
+    return values[-1] if values else None
+
+
+single_option: Final = partial(click.option, multiple=True, callback=last_value)
+
+
 def serving_options(command: F) -> F:
     """Give a command the options --http and --page."""
     page = click.option(

@@ -12,9 +12,10 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
+from receiver.cli.options import single_option
 
 _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
-_cause: Final = click.option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
+_cause: Final = single_option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
 _attempts: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
 
 

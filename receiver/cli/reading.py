@@ -85,9 +85,17 @@ def status() -> None:
     work="receiver.commands.tasks:tasks",
     epilog=examples("receiver tasks", "receiver tasks --state waiting --queue mail"),
 )
-@click.option("--state", type=click.Choice(_STATES), help="The tasks in this state, whether or not they need a person.")
-@click.option("--name", default="", help="Only those with this name.")
-@click.option("--queue", default="", help="Only those in this queue, such as one of Celery.")
+@click.option(
+    "--state",
+    "states",
+    type=click.Choice(_STATES),
+    multiple=True,
+    help="The tasks in this state, whether or not they need a person.",
+)
+@click.option("--name", "names", metavar="NAME,...", multiple=True, help="Only those with this name.")
+@click.option(
+    "--queue", "queues", metavar="NAME,...", multiple=True, help="Only those in this queue, such as one of Celery."
+)
 @click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="The most tasks to print.")
 @json_option
 def tasks() -> None:
@@ -95,6 +103,8 @@ def tasks() -> None:
 
     These need a review, are held by a task that they wait for, or have failed, also with exactly_once. Each is one line
     with its retries, in the state that the dashboard shows. The newest are first.
+
+    Repeat --state, --name or --queue to list the tasks of each value in turn. Commas also separate names and queues.
     """
 
 

@@ -12,7 +12,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.times import Since
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import log_level_option
+from receiver.cli.options import log_level_option, single_option
 
 SHORTEST: Final = timedelta(days=1)
 LONGEST: Final = timedelta(days=36500)
@@ -81,7 +81,7 @@ def prune() -> None:
     work="receiver.commands.rebuild_view:rebuild_view",
     epilog=examples("receiver rebuild-view --dry-run", "receiver rebuild-view"),
 )
-@click.option("--task", "task_id", metavar="ID", type=TaskIdArgument(), help="Only rebuild the view of this task.")
+@single_option("--task", "task_id", metavar="ID", type=TaskIdArgument(), help="Only rebuild the view of this task.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say how many views would change.")
 @click.option(
     "--include-refused",
@@ -108,7 +108,7 @@ def rebuild_view() -> None:
 )
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
 @click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
-@click.option("--task", "task_id", type=TaskIdArgument(), help="The results of this task.")
+@single_option("--task", "task_id", type=TaskIdArgument(), help="The results of this task.")
 @click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option

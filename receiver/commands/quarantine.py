@@ -167,6 +167,8 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
             return one.event_id not in discarded and cause in (None, one.cause)
 
         waiting, granted = await _redeliver(client, settings.subscription_id, attempts, wanted)
+    if cause is not None and not (waiting or granted):
+        say("no result with this cause waits for another attempt; `receiver status` has the causes")
     write_lines(f"waiting={waiting} expired={granted}")
 
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from difflib import get_close_matches
+from itertools import product
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
+from orbit.protocol.celery_names import name_of
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
@@ -21,41 +24,83 @@ from receiver.handler.call import VARIABLE
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.history import find
 from receiver.observe.tasks.lists import Filter, page_of
-from receiver.observe.tasks.reader import ANSWER_S, Reader
+from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import State
 from receiver.settings import WRONG, load_consume
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Sequence
 
     from orbit.terminal.lines import Members
     from receiver.observe.tasks.reader import Task
     from receiver.settings import ConsumeSettings, Settings
 
+_Field: TypeAlias = Literal["name", "queue"]
 _NEEDY: Final = (Filter(state=State.NEEDS_REVIEW), Filter(cause=HELD), Filter(state=State.FAILED))
 
 
 @with_settings(load_consume)
 async def tasks(
-    settings: ConsumeSettings, *, state: str | None, name: str, queue: str, limit: int, as_json: bool
+    settings: ConsumeSettings,
+    *,
+    states: Sequence[str],
+    names: Sequence[str],
+    queues: Sequence[str],
+    limit: int,
+    as_json: bool,
 ) -> None:
-    """Print the tasks in one state, or those that need a person."""
+    """Print the tasks in these states, or those that need a person."""
     configure_logging("WARNING")
     out = Printer(as_json, columns=("id", "name", "state", "cause", "arguments"))
-    lists = [
-        dataclasses.replace(one, name=name, queue=queue) for one in ([Filter(state=State(state))] if state else _NEEDY)
-    ]
+    in_states = [Filter(state=State(state)) for state in dict.fromkeys(states)] or _NEEDY
     printed = 0
     async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
         reader = await Reader.open(settings, client, lanes)
-        with out.table(nothing="there are no such tasks" if state else "no task needs a person"):
+        names, queues = await _values(reader, "name", names), await _values(reader, "queue", queues)
+        lists = [
+            dataclasses.replace(wanted, name=name, queue=queue)
+            for wanted, name, queue in product(in_states, names or [""], queues or [""])
+        ]
+        nothing = "no such task needs a person" if names or queues else "no task needs a person"
+        with out.table(nothing="there are no such tasks" if states else nothing):
             async for task in _all_in(reader, lists):
                 if printed == limit:
                     say(f"there are more than {limit}; raise --limit")
                     break
                 out.members(_members(task))
                 printed += 1
+
+
+async def _values(reader: Reader, field: _Field, given: Sequence[str]) -> list[str]:
+    """Return the values of --name or --queue, and warn of those that nothing has. A real name can have a comma."""
+    values: list[str] = []
+    for text in filter(None, given):
+        is_list = "," in text and not await _exists(reader, field, text)
+        parts = [part.strip() for part in text.split(",") if part.strip()] if is_list else []
+        values += parts or [text]
+    # A task can be named as in the application and as in Orbit, and must still be listed once.
+    values = list({name_of(value): value for value in values}.values())
+    for value in values:
+        if not await _exists(reader, field, value):
+            near = get_close_matches(value, _known(reader, field))
+            hint = f"; perhaps you mean: {', '.join(near)}" if near else ""
+            say(printable(f"no {'task' if field == 'name' else 'queue'} with the name {value} was found{hint}"))
+    return values
+
+
+def _known(reader: Reader, field: _Field) -> set[str]:
+    """Return the names that workers have told Orbit."""
+    queues = reader.queues
+    if field == "queue":
+        return set(queues.names)
+    return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
+
+
+async def _exists(reader: Reader, field: _Field, value: str) -> bool:
+    """A sender can also use a name that no worker knows."""
+    stored, wanted = (name_of(value), Filter(name=value)) if field == "name" else (value, Filter(queue=value))
+    return stored in _known(reader, field) or bool((await page_of(reader, wanted, 1)).tasks)
 
 
 async def _all_in(reader: Reader, lists: list[Filter]) -> AsyncIterator[Task]:

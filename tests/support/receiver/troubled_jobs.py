@@ -86,6 +86,20 @@ def shrug(word):
     return word
 
 
+@celery.task(name="订单.发送", shared=False)
+def send_order(order):
+    raise LookupError(order)
+
+
+class KeyMissing(Exception):
+    """It has nothing to do with encryption."""
+
+
+@task(exactly_once=True)
+def unlock(door):
+    raise KeyMissing(door)
+
+
 @app_of(celery).task("shop.step")
 def step(word: str) -> str:
     if word == "broken" and _is_broken():
