@@ -11,7 +11,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
 from orbit.page.search import parse_search
 from orbit.page.site import Content
-from orbit.protocol.celery import has_end, has_message, is_hashed, without_end
+from orbit.protocol.celery import has_end, has_message, is_hashed, spellings_of, without_end
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
@@ -29,6 +29,7 @@ from receiver.observe.tasks.summary import summary_of, verdict_on
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from datetime import tzinfo
 
     from orbit.protocol.http.search import PeriodFigures
     from receiver.dashboard.visit import Connections, Visit
@@ -50,7 +51,7 @@ class Documents(NamedTuple):
     value: str | None
 
 
-async def overview(connections: Connections) -> Content:
+async def overview(connections: Connections, visit: Visit) -> Content:
     """Show the verdict, what needs a person, the queues and the charts.
 
     The problems are also shown if the tasks cannot be read, because they usually say why.
@@ -72,8 +73,8 @@ async def overview(connections: Connections) -> Content:
         "now": reader.now,
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
         "charts": [
-            (_chart("Last hour", summary.figures.hour, "5 min"), summary.figures.hour[0].begins_at),
-            (_chart("Last day", summary.figures.day, "an hour"), summary.figures.day[0].begins_at),
+            (_chart("Last hour", summary.figures.hour, "5 min", visit.zone), summary.figures.hour[0].begins_at),
+            (_chart("Last day", summary.figures.day, "an hour", visit.zone), summary.figures.day[0].begins_at),
         ],
     }
     return Content("overview.html", values)
@@ -97,12 +98,13 @@ def reason_of(error: OrbitError | DatabaseError) -> str:
     return f"{text[:1].upper()}{text[1:]}."
 
 
-def _chart(title: str, periods: Sequence[PeriodFigures], unit: str) -> Chart:
-    bars = [Bar(one.succeeded, one.failed, f"{parse_time(one.begins_at, 'begins_at'):%H:%M}") for one in periods]
-    return chart(title, bars, begin=f"{bars[0].name} UTC", unit=unit, names=("succeeded", "failed"))
+def _chart(title: str, periods: Sequence[PeriodFigures], unit: str, zone: tzinfo) -> Chart:
+    starts = [parse_time(period.begins_at, "begins_at").astimezone(zone) for period in periods]
+    bars = [Bar(period.succeeded, period.failed, f"{at:%H:%M}") for period, at in zip(periods, starts, strict=True)]
+    return chart(title, bars, begin=f"{starts[0]:%H:%M %Z}", unit=unit, names=("succeeded", "failed"))
 
 
-async def machinery(connections: Connections) -> Content:
+async def machinery(connections: Connections, _: Visit) -> Content:
     """Show what `receiver status` prints."""
     surveyed, settings = await _survey(connections), connections.settings
     names = {"receiver": settings.consumer_name, "queue_id": settings.credentials.queue_id}
@@ -141,7 +143,7 @@ async def task(reader: Reader, visit: Visit) -> Content:
     values = {
         "history": await history_for(reader, found),
         "documents": await _documents(reader, found) if "documents" in visit.fields else None,
-        "later_step": "" if own or found.id == text else text,
+        "later_step": "" if own or found.id in spellings_of(text) else text,
     }
     return Content("task.html", values)
 

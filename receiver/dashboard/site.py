@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
+from datetime import UTC, datetime, tzinfo
 from functools import cache
 from html import unescape
 from http import HTTPStatus
@@ -94,7 +95,7 @@ async def _content(visit: Visit, connect: Connect, within_s: float) -> Content |
 
 async def _show(visit: Visit, connections: Connections) -> Content | Page:
     if visit.path in _SURVEYS:
-        return await _SURVEYS[visit.path](connections)
+        return await _SURVEYS[visit.path](connections, visit)
     if visit.path in _CHANGING and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
     reader = await Reader.open(connections.settings, connections.client, connections.lanes)
@@ -132,8 +133,16 @@ def render(content: Content) -> Fragment:
 def _templates() -> Environment:
     templates = templates_of("receiver.dashboard")
     templates.filters |= {"arguments": arguments_of, "meaning": meaning_of, "members_done": members_done}
+    templates.filters["local"] = _local
     templates.globals |= {"link": link, "states": list(State), "fates": FATES}
     return templates
+
+
+def _local(at: datetime, zone: tzinfo, pattern: str) -> str:
+    try:
+        return at.replace(tzinfo=at.tzinfo or UTC).astimezone(zone).strftime(pattern)
+    except OverflowError:  # such as an ETA on the last day of the year 9999
+        return at.isoformat(" ", "seconds")
 
 
 @cache

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from datetime import UTC, tzinfo
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ class Visit:
     `path` is relative to the first page, and `fields` has the query and the form. `csrf` is the name and the value of
     the field that each form must send. `refusal` tells a person without `may_change` why there are no buttons.
     `machinery` has further pages of the same server, as titles by their links. Each change is added to `record`.
+    Times are shown in `zone`.
     """
 
     path: str
@@ -30,6 +32,7 @@ class Visit:
     refusal: str = ""
     csrf: tuple[str, str] = field(default=("", ""), repr=False)
     machinery: Mapping[str, str] = field(default_factory=dict)
+    zone: tzinfo = UTC
     record: list[str] = field(default_factory=list)
 
 

@@ -12,6 +12,7 @@ from django.http import HttpResponse
 from django.middleware.csrf import get_token
 from django.shortcuts import render
 from django.utils.log import log_response
+from django.utils.timezone import get_current_timezone
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import Page
@@ -45,6 +46,7 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
         may_change=may_change,
         refusal=_REFUSAL,
         csrf=("csrfmiddlewaretoken", get_token(request)),
+        zone=get_current_timezone(),
     )
     found = _answer(visit)
     _record(request.user, visit.record)

@@ -15,6 +15,10 @@ INSTALLED_APPS = [
     *([] if "ORBIT_URL" in os.environ else ["receiver.django.embedded"]),
     "receiver.django.dashboard",
 ]
+if theme := os.environ.get("SITE_THEME"):
+    INSTALLED_APPS = [theme, *("django.contrib.admin" if "AdminConfig" in app else app for app in INSTALLED_APPS)]
+    JAZZMIN_SETTINGS = {"use_google_fonts_cdn": False}
+TIME_ZONE = "Asia/Tokyo"
 MIDDLEWARE = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",

@@ -7,7 +7,7 @@ from pathlib import Path
 from django.contrib import admin
 from django.contrib.staticfiles.urls import staticfiles_urlpatterns
 from django.http import HttpResponse, JsonResponse
-from django.urls import path
+from django.urls import include, path
 
 from receiver.django.dashboard.admin import register
 
@@ -47,3 +47,5 @@ urlpatterns = [
     path("favicon.ico", lambda _: HttpResponse()),
     *staticfiles_urlpatterns(),
 ]
+if os.environ.get("SITE_THEME") == "grappelli":
+    urlpatterns.append(path("grappelli/", include("grappelli.urls")))

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+from datetime import UTC, datetime
 
 import pytest
 
@@ -55,6 +56,16 @@ async def test_nobody_sees_or_changes_more_than_the_permission_allows(site, serv
         assert "cancel: shop.echo guarded" in (await alice.http.get("/admin/")).text
         headers = (await alice.get("list")).headers
         assert (headers["X-Frame-Options"], "no-store" in headers["Cache-Control"]) == ("DENY", True)
+
+
+async def test_times_are_in_the_admins_zone(site, server):
+    await site.send(tokyo=echo.s(1).set(eta=datetime(2100, 1, 1, 20, tzinfo=UTC)))
+    async with server.visitor("viewer") as viewer:
+        assert "2100-01-02 05:00:00" in (await viewer.open("task?id=tokyo")).html
+        assert "2100-01-02 05:00:00 JST" in (await viewer.open("list")).html
+        first = (await viewer.open("./")).html
+        assert ("Asia/Tokyo" in first, "JST" in first, " UTC" in first) == (True, True, False)
+        assert (await viewer.open("list?since=9999-12-31T23:00:00Z")).status == 200
 
 
 @pytest.mark.long
