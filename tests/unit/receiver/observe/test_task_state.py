@@ -88,5 +88,5 @@ def test_a_failure_has_the_same_cause_wherever_it_is_known():
 
 
 def test_the_command_offers_every_state():
-    (option,) = (one for one in command.params if one.name == "state")
+    (option,) = (one for one in command.params if "--state" in one.opts)
     assert list(option.type.choices) == list(State)
