@@ -11,6 +11,7 @@ retries       the exceptions of `retry_on`
 signatures    what a task's functions take and return
 results       warns of a result that would arrive changed
 gate          keeps a revoked task from running
+misspelt      finds the settings and task options that have no effect
 start         what `receiver work` settles with Orbit before it starts
 worker        runs the tasks beside a receiver
 """

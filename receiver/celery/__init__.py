@@ -40,6 +40,7 @@ members        reports the outcome of a chord's member
 errbacks       sends an exactly_once errback that Celery would call inline
 unlock         lets that job appear to the application as a task of Celery
 preflight      checks the tables and the other workers before a worker with that backend starts
+misspelt       finds the options that were meant for us, but are misspelt
 versions       the warning of a Celery that is newer than the tested ones
 worker         follows the settings of Celery's worker, and sends its signals
 beat           lets workers take turns at running Celery's scheduler

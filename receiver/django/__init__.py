@@ -16,6 +16,7 @@ backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`
 task_extension  lets the App find their backend
 task_apis     tells `django.tasks` from its backport
+checks        the system check for misspelt settings and task options
 migrations/   the versions of the receiver's tables
 tables        creates these tables
 models        is empty, but makes Django send the signals of `migrate` for this app

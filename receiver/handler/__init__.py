@@ -14,6 +14,7 @@ watch         notices writes through other connections
 handed        follows the work that a handler hands to threads and pools
 transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
 dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
+secrecy       whether a call or a task has got decrypted data, and so encrypts what it sends
 mistakes      what is wrong with a handler although its event is stored
 errors        what a failed statement raises
 guard         which statements may be sent

@@ -31,6 +31,7 @@ OF_LIBRARIES = {
     "celery.app.task": "__trace__",
     "celery.backends.base": """_call_task_errbacks _delete_group _forget _get_result_meta _get_task_meta_for
         _restore_group _save_group _store_result""",
+    "celery.beat": "_heap _when",
     "celery.local": "_get_current_object",
     "celery.utils.dispatch.signal": "_live_receivers",
     "concurrent.futures.thread": "_threads",
@@ -39,7 +40,7 @@ OF_LIBRARIES = {
     "django.db.models.options": "_meta",
     "django.utils.connection": "_connections",
     "django.utils.functional": "_proxy____cast",
-    "django_celery_beat.schedulers": "_dirty _schedule",
+    "django_celery_beat.schedulers": "_default_now _dirty _schedule",
     "django_tasks.base": "_return_value",
     "kombu.transport.virtual.base": "_get _inplace_augment_message _lookup _purge",
     "multiprocessing.process": "_identity",
