@@ -37,6 +37,8 @@ def dismiss() -> None:
     results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
     be doubled, missing or wrong. What happens again is reported again.
 
+    This also gives up each chord whose internal task was cancelled before it could send the callback.
+
     Also run it after the last worker with --beat has stopped for good, so that nobody is expected to be in charge.
     """
 

@@ -10,10 +10,12 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
-from receiver.flows.repairs import dismiss_lost
+from receiver.flows.decision import State
+from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.inbox.state import CALL_S
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
+from receiver.observe.stalls.cancelled import cancelled_chords
 from receiver.outbox.rows import Outbox
 from receiver.restore.gone import Gone
 from receiver.settings import load_consume
@@ -34,6 +36,8 @@ async def dismiss(settings: ConsumeSettings) -> None:
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
         chords = await dismiss_lost(lane, settings.credentials.queue_id)
+        cancelled = await cancelled_chords(client, lane, settings.subscription_id)
+        chords += await dismiss_chords(lane, [chord.join for chord in cancelled], State.RELEASED)
         schedule = await BeatRows(lane, settings.scope, budget_s=CALL_S).dismiss()
     if gone:
         say(f"at least {len(gone)} lost results")

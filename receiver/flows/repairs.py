@@ -8,11 +8,11 @@ locked before its row.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
 from receiver.flows import discards, joins
-from receiver.flows.decision import Join, State
+from receiver.flows.decision import CHORD, Join, State
 from receiver.flows.reading import Flows
 from receiver.inbox.access import if_migrated, sql
 from receiver.outbox.after import BLOCKED
@@ -33,7 +33,7 @@ _CUT_KEYS: Final = sql(
 )
 _DISMISS: Final = sql(
     "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
-    " WHERE join_id IN ($ids) AND state = 'unknown'"
+    " WHERE join_id IN ($ids) AND state = $state"
 )
 
 
@@ -91,7 +91,12 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
 
 async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
     """Close the lost chords that `status` names, and return the ids of their groups."""
-    if lost := await Flows(lane, queue_id).lost():
-        ids = sorted(one.join.id for one in lost)
-        await lane.run(partial(Transaction.execute, statement=_DISMISS, parameters={"ids": ids}), budget_s=CALL_S)
-    return [one.chord for one in lost if one.chord]
+    return await dismiss_chords(lane, [flow.join for flow in await Flows(lane, queue_id).lost()], State.UNKNOWN)
+
+
+async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: State) -> list[str]:
+    """Close these chords if they still have this state, and return the ids of their groups."""
+    if chords:
+        values: dict[str, Any] = {"ids": sorted(join.id for join in chords), "state": state.value}
+        await lane.run(partial(Transaction.execute, statement=_DISMISS, parameters=values), budget_s=CALL_S)
+    return [join.id.removeprefix(CHORD) for join in chords]

@@ -21,9 +21,10 @@ from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.observe.stalls.cancelled import Cancelled, cancelled_chords
 from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
 from receiver.observe.stalls.internal import failing_internal_tasks
-from receiver.observe.stalls.report import internal_note, internal_problem, stall_problems
+from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
@@ -148,7 +149,8 @@ async def survey(
         most = SEARCHED_BRIEFLY if is_brief else SEARCHED
         stalls = await StallCheck(client, lanes, settings.subscription_id, most=most).run(min(compare_s, SEARCH_S))
     internal = await answered(failing_internal_tasks(client, settings.subscription_id))
-    return _with_internal_tasks(_with_stalls(surveyed, stalls), internal)
+    cancelled = await answered(cancelled_chords(client, lanes, settings.subscription_id))
+    return _with_cancelled_chords(_with_internal_tasks(_with_stalls(surveyed, stalls), internal), cancelled)
 
 
 def _with_stalls(surveyed: Survey, stalls: Stalls) -> Survey:
@@ -172,6 +174,12 @@ def _with_internal_tasks(surveyed: Survey, failing: Sequence[Failing] | str) -> 
         fields=surveyed.fields | ({"notes": notes} if notes else {}),
         problems=[*surveyed.problems, *(internal_problem(task) for task in failing if not task.is_over)],
     )
+
+
+def _with_cancelled_chords(surveyed: Survey, chords: Sequence[Cancelled] | str) -> Survey:
+    if isinstance(chords, str):
+        return surveyed._replace(silent=[*surveyed.silent, f"cancelled chords: {chords}"])
+    return surveyed._replace(problems=[*surveyed.problems, *map(cancelled_problem, chords)])
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:

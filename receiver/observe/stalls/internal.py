@@ -39,36 +39,42 @@ class Failing(NamedTuple):
 
 async def failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[Failing]:
     """Return the newest that keep failing, and that have failed for good. Raises OrbitError. Safe to cancel."""
-    search = SearchTasks(
-        subscription_id=subscription_id, handlers=sorted(ANNOUNCEMENTS), announcements=True, limit=NAMED
-    )
-    try:
-        ended = await search_tasks(client, replace(search, states=[TaskState.FAILED, TaskState.NEEDS_REVIEW]))
-    except HTTPError as error:
-        # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
-        if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
-            return []
-        raise
+    unfinished = await internal_tasks(client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING])
+    repeated = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
-    for run in await _repeated(client, search):
+    for run in sorted(repeated, key=lambda run: -run.task.attempt_count)[:NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
             failing.append(Failing(run, cause))
-    return [*failing, *(Failing(run, run.task.cause or "unknown") for run in ended.tasks)]
+    ended = await internal_tasks(client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=NAMED)
+    return [*failing, *(Failing(run, run.task.cause or "unknown") for run in ended)]
 
 
-async def _repeated(client: OrbitClient, search: SearchTasks) -> list[FoundTask]:
-    """Return the unfinished tasks that have needed the most attempts."""
-    search = replace(search, states=[TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING], limit=FOUND_MAX)
+async def internal_tasks(
+    client: OrbitClient, subscription_id: str, states: list[TaskState], *, most: int = MOST
+) -> list[FoundTask]:
+    """Return the newest in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
+    search = SearchTasks(
+        subscription_id=subscription_id,
+        states=states,
+        handlers=sorted(ANNOUNCEMENTS),
+        announcements=True,
+        limit=min(most, FOUND_MAX),
+    )
     runs: dict[str, FoundTask] = {}
-    for _ in range(MOST // FOUND_MAX):
-        page = await search_tasks(client, search)
-        runs |= {run.task.task_id: run for run in page.tasks if run.task.attempt_count > 1}
+    for _ in range(most // search.limit):
+        try:
+            page = await search_tasks(client, search)
+        except HTTPError as error:
+            # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
+            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
+                break
+            raise
+        runs |= {run.task.task_id: run for run in page.tasks if run.task.state in states}
         if not page.next:
             break
         search = replace(search, after=page.next)
-    unfinished = [run for run in runs.values() if run.task.state not in OVER]
-    return sorted(unfinished, key=lambda run: -run.task.attempt_count)[:NAMED]
+    return list(runs.values())
 
 
 def repeated_failure(attempts: Sequence[AttemptRecord]) -> str | None:

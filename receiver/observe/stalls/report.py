@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
+from receiver.flows.decision import CHORD
 from receiver.observe.flows import members_done, shell_arguments
 from receiver.observe.tasks.causes import meaning_of
 from receiver.outbox.rows import NAMED
@@ -17,6 +18,8 @@ from receiver.outbox.rows import NAMED
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from orbit.protocol.http.search import FoundTask
+    from receiver.observe.stalls.cancelled import Cancelled
     from receiver.observe.stalls.flows import Stalled, Stalls
     from receiver.observe.stalls.internal import Failing
 
@@ -53,10 +56,10 @@ def _chord(stalled: Stalled) -> Problem:
     elif stalled.may_be_sending:
         reason = (
             "Its sender may still be sending the other members. If this stays, the sender has stopped halfway, or a"
-            " member has ended without telling the chord."
+            " member was discarded or has ended without telling the chord."
         )
     else:
-        reason = "A member has ended without telling the chord. If `receiver tasks` lists it, retry it."
+        reason = "A member was discarded or has ended without telling the chord. Retry it if `receiver tasks` lists it."
     return Problem(
         source="outbox",
         title=f"No live task leads to the chord {flow.chord}",
@@ -81,12 +84,25 @@ def _task(stalled: Stalled) -> Problem:
     )
 
 
+def cancelled_problem(chord: Cancelled) -> Problem:
+    """Describe a complete chord whose callback is not sent."""
+    return Problem(
+        source="Orbit",
+        title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD)}",
+        advice=f"{_name_of(chord.run)} was cancelled before it could send this callback. `receiver dismiss` gives up"
+        " all such chords. To send the callback, run:",
+        command=f"orbit task retry {chord.run.task.task_id}",
+        section=_SECTION,
+        urgent=True,
+    )
+
+
 def internal_problem(failing: Failing) -> Problem:
     """Describe an internal task that is still being retried."""
     reason = meaning_of(failing.cause) or "The worker's log has the details."
     return Problem(
         source="Orbit",
-        title=f"{_name_of(failing)} keeps failing: {failing.cause}",
+        title=f"{_name_of(failing.run)} keeps failing: {failing.cause}",
         advice="It records that task's outcome, or sends it as a chord's callback, so the flow stands still."
         f" {reason} It is retried automatically. To give it up, with all that would follow from it, run:",
         command=f"orbit task cancel {failing.run.task.task_id}",
@@ -98,12 +114,12 @@ def internal_problem(failing: Failing) -> Problem:
 def internal_note(failing: Failing) -> str:
     """Describe an internal task that has failed for good. The lists and the verdict have it as any failed task."""
     return (
-        f"{_name_of(failing)} has failed: {failing.cause}. Its flow stands still."
+        f"{_name_of(failing.run)} has failed: {failing.cause}. Its flow stands still."
         f" Once the cause is fixed, run: orbit task retry {failing.run.task.task_id}"
     )
 
 
-def _name_of(failing: Failing) -> str:
-    task, call = failing.run.task, failing.run.call
+def _name_of(run: FoundTask) -> str:
+    task, call = run.task, run.call
     about = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
     return f"The internal task {task.handler}{about}"

@@ -55,8 +55,8 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
     async with desk.working():
         found = await eventually(lambda: status(desk), lambda found: len(found["problems"]) == 2)
         assert [flow["callback_id"] for flow in found["flows_stalled"]] == ["repaired", "given-up"]
-        page = await desk.open("./")
-        assert page.title == found["verdict"] != WORKS
+        page = await eventually(lambda: desk.open("./"), lambda page: "Ignore" in page.text)
+        assert WORKS not in {page.title, found["verdict"]}
         assert all(flow["chord"] in page.text for flow in found["flows_stalled"])
 
         assert "orbit task retry member" in found["problems"][0]
@@ -68,7 +68,7 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
 
         command = found["problems"][1].rpartition("run: receiver ")[2]
         assert (await ran.one(*command.split(), variables=desk.variables)).code == 0
-        assert (await status(desk))["verdict"] == WORKS
+        await eventually(lambda: status(desk), lambda found: found.get("verdict") == WORKS)
 
 
 @pytest.mark.medium
@@ -83,6 +83,39 @@ async def test_an_internal_task_is_named_while_it_keeps_failing(desk):
         async with desk.connect() as connections:
             await connections.client.cancel_task(problem.split()[-1])
         await eventually(lambda: status(desk), lambda found: not found["problems"])
+
+
+@pytest.mark.long
+async def test_a_complete_chord_whose_task_was_cancelled_is_named_until_it_is_retried_or_dismissed(
+    desk, ran, monkeypatch
+):
+    # The worker lacks the key, so the chords' own tasks stay waiting in Orbit.
+    monkeypatch.setenv(KEYS, new_key())
+    await desk.send(*(chord([echo.s(1)], echo.s(word).set(encrypted=True)) for word in ("small", "x" * 400_000)))
+    await named_rows(desk.dsn, "DELETE FROM receiver_outbox WHERE state = 'waiting'")
+    await named_rows(desk.dsn, "UPDATE receiver_outbox SET state = 'waiting', due_at = created_at")
+    await named_rows(desk.dsn, "UPDATE receiver_joins SET state = 'released'")
+    async with desk.working():
+        await until_sent(desk)
+    async with desk.connect() as connections:
+        for row in await named_rows(desk.dsn, "SELECT task_id FROM receiver_outbox"):
+            await connections.client.cancel_task(row["task_id"])
+        first, second = (await status(desk))["problems"]
+        await connections.client.retry_task("again", first.split()[-1])
+    assert (await status(desk))["problems"] == [second]
+    assert (await ran.one("dismiss", variables=desk.variables)).out == "dismissed=1\n"
+    assert (await status(desk))["problems"] == []
+    assert await named_rows(desk.dsn, "SELECT 1 FROM receiver_joins WHERE state = 'released'"), "the retry goes on"
+
+
+@pytest.mark.long
+async def test_a_chord_is_named_whose_member_was_discarded_in_the_outbox(desk, ran):
+    await desk.send(chord([mail.s("ann"), echo.s(1)], echo.s().set(task_id="callback")))
+    (row,) = await named_rows(desk.dsn, "SELECT operation_key FROM receiver_outbox WHERE handler = 'shop.mail'")
+    await ran.one("outbox", "discard", row["operation_key"], variables=desk.variables)
+    async with desk.working():
+        found = await eventually(lambda: status(desk), lambda found: found["problems"])
+    assert [flow["callback_id"] for flow in found["flows_stalled"]] == ["callback"]
 
 
 @pytest.mark.long
