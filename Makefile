@@ -78,7 +78,7 @@ test-all: export CI = true
 test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
 	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
 	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
-	@for target in lint docs test test-medium test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
+	@for target in lint docs test test-medium test-long test-embedded test-lowest test-django test-themes compat test-oceanbase test-mysql-8.4; do \
 	  $(MAKE) $$target || exit; \
 	done
 
@@ -154,6 +154,15 @@ pip_site = $(@D)/bin/python -m pip --disable-pip-version-check install --quiet -
 .PHONY: test-plugins
 test-plugins: .cache/plugins/.installed ## Compare a handler's transaction with a plain one, under real plugins
 	@pytest -q $(plugins)
+
+.cache/themes/.installed: $(installed) tests/support/django_admin/themes.txt
+	@$(venv)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --no-compile --upgrade --target $(@D) \
+	  -r tests/support/django_admin/themes.txt >&2
+	@touch $@
+
+.PHONY: test-themes
+test-themes: .cache/themes/.installed ## Test the dashboard with Unfold, Jazzmin and Grappelli; needs Chromium
+	@pytest -q tests/integration/receiver/dashboard/check_themes.py
 
 django_sites := .cache/django-oldest .cache/django-newest
 .cache/django-newest/.backport: .cache/django-newest/.installed
