@@ -1,5 +1,6 @@
 """The hooks that MkDocs calls. The site has the repository's layout, so that links work in both without rewriting."""
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from mkdocs.structure.pages import Page
 from docs.site import commands, names, operations, pages
 
 ROOT = Path(__file__).parents[2]
-GENERATED = {
+GENERATED: dict[str, Callable[[], str]] = {
     "docs/reference/api.md": partial(names.render, names.RECEIVER),
     "docs/reference/api-sdk.md": partial(names.render, names.SDK),
     "docs/reference/cli.md": commands.render,

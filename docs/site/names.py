@@ -20,7 +20,7 @@ _TASK = "receiver.app.task.Task"
 """Not exported, but users get one from `App.task`."""
 
 _MEMBERS: dict[str, list[str]] = {
-    "receiver.App": ["task", "on", "ignore", "queues"],
+    "receiver.App": ["task", "queues"],
     _TASK: ["submit", "statement", "on_success", "on_failure", "result", "aresult", "cancel", "acancel"],
     "receiver.celery.Backend": [],
     "receiver.celery.Transport": [],
