@@ -55,16 +55,23 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         """Return the text for banners and logs."""
         return "receiver.celery:Backend"
 
-    def mark_as_done(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+    def mark_as_done(self, task_id: str, *arguments: Any, **options: Any) -> None:
         """From here on, the running task's end is collected. The same holds for the next three methods."""
         _note_end(task_id)
-        return super().mark_as_done(task_id, *arguments, **options)
+        super().mark_as_done(task_id, *arguments, **options)
+        if (collector := collecting.current()) is not None and collector.celery_id == task_id:
+            collector.has_succeeded = True
 
     def mark_as_failure(
         self, task_id: str, exc: object, traceback: str | None = None, request: Any = None, *more: Any, **options: Any
     ) -> None:
-        """See `mark_as_done`. Without a request, this only stores a state, and changes nothing that follows."""
-        _note_end(task_id, failed=request is not None)
+        """See `mark_as_done`. Without a request, this only stores a state, and changes nothing that follows.
+
+        As with Redis, a hook cannot take back its task's success. The worker still can, as for a time limit.
+        """
+        collector = collecting.current()
+        keeps_success = collector is not None and collector.has_succeeded and self.app.current_task is not None
+        _note_end(task_id, failed=request is not None and not keeps_success)
         super().mark_as_failure(task_id, exc, traceback, request, *more, **options)
         members.fail_unreached(self.app, getattr(request, "chain", None))
 
@@ -233,8 +240,11 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
             return
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
         with members.collector_for(self.app, request) as collector:
+            stored = collector.states.get(member_id)
             # A failure that was marked elsewhere is already stored, and this invisible row would replace it.
-            if member_id not in collector.states and (succeeded or collector is collecting.current()):
+            lacks_failure = stored is None and collector is collecting.current()
+            lacks_value = stored is None or stored.state != states.SUCCESS
+            if (succeeded and lacks_value) or lacks_failure:
                 row = self._row(request.id, self.encode_result(result, state), state, None, request)
                 collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
             members.report(collector, request, succeeded=succeeded)

@@ -58,6 +58,7 @@ class Collector:
     is_retry: bool = False
     """While a person's retry runs, they can decide that its task has succeeded. Its failure must not undo that."""
     has_ended: bool = False
+    has_succeeded: bool = False
     has_failed: bool = False
     is_over: bool = False
     """A thread that the task has started can outlive it, and what it sends has nothing to do with the end."""

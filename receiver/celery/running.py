@@ -267,7 +267,7 @@ class Run:
         steps.name_all(self._task.app, self._context, steps.lineage_of(self._message, key).for_links)
         with self._following(key, collector.task_id), self._passing_on(end.get("key")):
             self._announce(end, known={states.SUCCESS})
-        if end.get(COMMITTED):
+        if end.get(COMMITTED) and self._stores:  # with `ignore_result`, only a hook can have stored a state
             collector.states.pop(stored_id(self._request.id), None)
 
     def _announce(self, end: Mapping[str, Any], *, known: Collection[str]) -> None:

@@ -11,7 +11,15 @@ from celery.app.task import Context
 from celery.backends.redis import RedisBackend
 from celery.exceptions import TaskRevokedError
 
-from tests.support.canvases.declared import INNER_CHORD, REVOKED_CHAIN, SAME_POSITION, UNREACHED_STEP, UNSTORED_MEMBER
+from tests.support.canvases.declared import (
+    INNER_CHORD,
+    NO_OWN_STATE,
+    RESCUED_MEMBER,
+    REVOKED_CHAIN,
+    SAME_POSITION,
+    UNREACHED_STEP,
+    UNSTORED_MEMBER,
+)
 from tests.support.celery_compared.notes import note
 
 
@@ -27,6 +35,11 @@ class Backend(RedisBackend):
         return self.client.get("amended") == b"1"
 
     def on_chord_part_return(self, request, state, result, **options):
+        if self._is_amended and state == states.FAILURE and self._will_be_rescued(request):
+            _report(RESCUED_MEMBER, vars(request))
+            return None
+        if request.ignore_result:
+            _report(NO_OWN_STATE, vars(request), request.id)
         if request.group:
             position = "+inf" if request.group_index is None else request.group_index
             if self.client.zcount(self.get_key_for_group(request.group, ".j"), position, position):
@@ -34,6 +47,10 @@ class Backend(RedisBackend):
         if state == states.SUCCESS:
             self.client.hset("members", request.id, self.encode([result, repr(vars(request))]))
         return super().on_chord_part_return(request, state, result, **options)
+
+    def _will_be_rescued(self, request):
+        is_running = self.app.current_task is not None and self.app.current_task.request is request
+        return is_running and {"fails", "hook_succeeds"} <= set(request.kwargs.get("plan", {}).get("traits", ()))
 
     def wait_for_pending(self, result, **options):
         """With a group among its members, a chord reads their stored results. A missing one would block the worker."""
@@ -86,7 +103,7 @@ def _options_of_steps(signature):
         yield from _options_of_steps(step)
 
 
-def _report(kind, context):
+def _report(kind, context, task_id=None):
     """`context` is any value that contains a task of the canvas."""
     for canvas in set(re.findall(r"canvas\W+(c\d+)", repr(context))):
-        note(f"declared {canvas}", kind=kind, detail="")
+        note(f"declared {canvas}", kind=kind, task_id=task_id)

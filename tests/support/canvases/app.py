@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 
 import msgspec
 from celery import Celery, Task, chain, chord, group, signals
+from celery.app.task import Context
 from celery.exceptions import Ignore
 from django.db import connection
 from kombu.utils import json
@@ -87,10 +88,12 @@ def _act(self, *args, plan, canvas):
         return self.replace(signature_of(plan.becomes[0], canvas))
     if plan.has("marks_itself"):
         self.backend.mark_as_done(request.id, plan.name, request=request)
+    if plan.has("fails_itself"):
+        self.backend.mark_as_failure(request.id, Declined(plan.name), request=request)
     if plan.has("done_later", "failed_later"):
         saved = {name: getattr(request, name) for name in _SAVED_OF_REQUEST}
         note("left open", name=plan.name, canvas=canvas, fails=plan.has("failed_later"), request=json.dumps(saved))
-    if plan.has("ignored", "marks_itself", "done_later", "failed_later"):
+    if plan.has("ignored", "marks_itself", "fails_itself", "done_later", "failed_later"):
         raise Ignore
     return plan.name
 
@@ -105,19 +108,24 @@ def _handle_error(request, exc, traceback, *, plan, canvas):
 
 class Hooked(Task):
     def on_success(self, retval, task_id, args, kwargs):
-        self._call_backend(task_id, **kwargs)
+        # Failing the rest of the chain would race with its next step, which is already sent.
+        self._call_backend(Context(vars(self.request), chain=None), **kwargs)
 
     def on_failure(self, exc, task_id, args, kwargs, einfo):
-        self._call_backend(task_id, **kwargs)
+        self._call_backend(Context(vars(self.request), errbacks=None), **kwargs)  # these have just been called
 
-    def _call_backend(self, task_id, plan, canvas):
-        plan = msgspec.convert(plan, Plan)
+    def _call_backend(self, request, plan, canvas):
+        plan, task_id = msgspec.convert(plan, Plan), request.id
         if plan.has("hook_reads"):
             read_state(canvas, plan.name, task_id)
         if plan.has("hook_sends"):
             read_state.delay(canvas, plan.name, task_id)
         if plan.has("hook_stores"):
             self.update_state(task_id, state="SEEN", meta=plan.name)
+        if plan.has("hook_fails"):
+            self.backend.mark_as_failure(task_id, Declined(plan.name), request=request)
+        if plan.has("hook_succeeds"):
+            self.backend.mark_as_done(task_id, "from the hook", request=request)
         if plan.has("hook_forgets"):
             self.AsyncResult(task_id).forget()
 

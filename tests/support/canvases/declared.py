@@ -7,12 +7,15 @@ import itertools
 import re
 from collections import Counter
 
-from tests.support.canvases.verdicts import Verdict
+from tests.support.canvases.verdicts import Fact, Verdict
 
 INNER_CHORD = "a failed chord fails its outer chord"
 REVOKED_CHAIN = "a revoked step fails the chord of its chain"
 UNREACHED_STEP = "a failed step fails the chord of its chain, whatever follows it"
 UNSTORED_MEMBER = "a chord with nested groups needs no stored results"
+RESCUED_MEMBER = "a failed member that its hook marks as done counts as a success"
+NO_RETRY_STATE = "the retry of an exactly_once body stores no state"
+NO_OWN_STATE = "a member with ignore_result keeps no state of its own"
 SAME_POSITION = "members with the same position have no fixed order"
 
 
@@ -41,6 +44,11 @@ def _lacks_retry_state(verdict, their, our):
     return has_retrying_body and their.kind == "state" and their.detail == "RETRY null" and our.detail == "PENDING null"
 
 
+def _lacks_own_state(verdict, their, our):
+    is_member = Fact("declared", NO_OWN_STATE, f"<{their.subject}>") in verdict.theirs
+    return is_member and their.kind == "state" and our.detail == "PENDING null"
+
+
 def _sharing_id(verdict, fact):
     """The task that a fact is about, and the tasks of its replacement."""
     named = [plan for plan in verdict.plan.walk() if plan.name == fact.subject]
@@ -49,5 +57,6 @@ def _sharing_id(verdict, fact):
 
 RULES = {
     SAME_POSITION: _differs_in_order,
-    "the retry of an exactly_once body stores no state": _lacks_retry_state,
+    NO_RETRY_STATE: _lacks_retry_state,
+    NO_OWN_STATE: _lacks_own_state,
 }

@@ -30,7 +30,7 @@ def facts_of(canvas, result, rows):
     for task_id, label in labels.items():
         meta = app.backend.get_task_meta(task_id, cache=False)
         facts.append(Fact("state", label, f"{meta['status']} {text_of(meta['result'])}"))
-    facts += {Fact("declared", note["kind"], note["detail"]) for note in notes(what=f"declared {canvas}")}
+    facts += {Fact("declared", note["kind"], text_of(note["task_id"])) for note in notes(what=f"declared {canvas}")}
     if isinstance(result, Exception):
         facts.append(Fact("error", "sender", type(result).__name__))
     return sorted(facts)

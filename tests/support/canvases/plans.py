@@ -14,6 +14,7 @@ ENDINGS = {
     "expired": "has expired before the canvas is sent",
     "ignored": "raises Ignore",
     "marks_itself": "calls mark_as_done with its request, and raises Ignore",
+    "fails_itself": "calls mark_as_failure with its request, and raises Ignore",
     "done_later": "raises Ignore, and the sender later calls mark_as_done with its request",
     "failed_later": "raises Ignore, and the sender later calls mark_as_failure with its request",
 }
@@ -23,6 +24,8 @@ HOOKS = {
     "hook_reads": "reads the task's state",
     "hook_sends": "sends a task that reads the state",
     "hook_stores": "stores a state of its own",
+    "hook_fails": "calls mark_as_failure with the request",
+    "hook_succeeds": "calls mark_as_done with the request",
     "hook_forgets": "forgets the result",
 }
 """What `on_success` and `on_failure` can do."""
