@@ -12,6 +12,7 @@ from celery.backends.redis import RedisBackend
 from celery.exceptions import TaskRevokedError
 
 from tests.support.canvases.declared import (
+    GROUP_ERROR,
     INNER_CHORD,
     NO_OWN_STATE,
     RESCUED_MEMBER,
@@ -64,6 +65,8 @@ class Backend(RedisBackend):
 
     def chord_error_from_stack(self, callback, exc=None):
         info = super().chord_error_from_stack(callback, exc)
+        if callback.subtask_type == "group":
+            _report(GROUP_ERROR, callback)
         if self._is_amended:
             self._fail_members(callback, exc, INNER_CHORD)
         return info

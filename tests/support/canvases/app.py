@@ -1,5 +1,6 @@
 """The tasks that act out a plan, and the signature for a plan. `canvas` tells the canvases of one worker apart."""
 
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import msgspec
@@ -81,11 +82,12 @@ def _act(self, *args, plan, canvas):
         self.update_state(state="PROGRESS", meta=plan.name)
     if plan.has("fails"):
         raise Declined(plan.name)
-    _write_row(plan, canvas, args)
     if plan.has("adds") and request.chord:
         self.add_to_chord(added.s(canvas))
     if plan.becomes:
-        return self.replace(signature_of(plan.becomes[0], canvas))
+        with suppress(Ignore):  # raised below, so that a replacement that Celery refuses leaves no row
+            self.replace(signature_of(plan.becomes[0], canvas))
+    _write_row(plan, canvas, args)
     if plan.has("marks_itself"):
         self.backend.mark_as_done(request.id, plan.name, request=request)
     if plan.has("fails_itself"):
@@ -93,7 +95,7 @@ def _act(self, *args, plan, canvas):
     if plan.has("done_later", "failed_later"):
         saved = {name: getattr(request, name) for name in _SAVED_OF_REQUEST}
         note("left open", name=plan.name, canvas=canvas, fails=plan.has("failed_later"), request=json.dumps(saved))
-    if plan.has("ignored", "marks_itself", "fails_itself", "done_later", "failed_later"):
+    if plan.becomes or plan.has("ignored", "marks_itself", "fails_itself", "done_later", "failed_later"):
         raise Ignore
     return plan.name
 

@@ -1,6 +1,6 @@
 """The differences that docs/reference/celery.md declares. Any other is a fault.
 
-Those that change which tasks run are in `amended`. Each rule here only lets one fact of ours stand for one of Celery's.
+Those that change which tasks run are in `amended`. Each rule here only excuses single facts.
 """
 
 import itertools
@@ -16,6 +16,8 @@ UNSTORED_MEMBER = "a chord with nested groups needs no stored results"
 RESCUED_MEMBER = "a failed member that its hook marks as done counts as a success"
 NO_RETRY_STATE = "the retry of an exactly_once body stores no state"
 NO_OWN_STATE = "a member with ignore_result keeps no state of its own"
+SHARED_ID = "the runs of an inherited errback share an id"
+GROUP_ERROR = "a group as a callback fails with another exception"
 SAME_POSITION = "members with the same position have no fixed order"
 
 
@@ -31,7 +33,23 @@ def judge(plan, theirs, ours):
             verdict.declared.add(kind)
             verdict.only_theirs -= {their: count}
             verdict.only_ours -= {our: count}
+    for their in [fact for fact in verdict.only_theirs if _is_state_of_further_run(verdict, fact)]:
+        verdict.declared.add(SHARED_ID)
+        del verdict.only_theirs[their]
     return verdict
+
+
+def _is_state_of_further_run(verdict, their):
+    """This cannot hide a lost run, because each run also has its `call`."""
+    inherited = [errback for plan in verdict.plan.walk() if plan.becomes for errback in plan.errbacks]
+    names = {plan.name for errback in inherited for plan in errback.walk()}
+    return their.kind == "state" and their.subject in names and their in verdict.ours
+
+
+def _differs_in_exception(verdict, their, our):
+    has_failed_group = any(fact.subject == GROUP_ERROR for fact in verdict.theirs)
+    as_chord_errors = {re.sub("Declined|TaskRevokedError", "ChordError", fact.detail) for fact in (their, our)}
+    return has_failed_group and len(as_chord_errors) == 1
 
 
 def _differs_in_order(verdict, their, our):
@@ -57,6 +75,7 @@ def _sharing_id(verdict, fact):
 
 RULES = {
     SAME_POSITION: _differs_in_order,
+    GROUP_ERROR: _differs_in_exception,
     NO_RETRY_STATE: _lacks_retry_state,
     NO_OWN_STATE: _lacks_own_state,
 }

@@ -31,6 +31,10 @@ DECLARED = {
     declared.RESCUED_MEMBER: chord([task("a", "fails", "unstored", "hook_succeeds"), task("b")], task("c")),
     declared.NO_RETRY_STATE: task("a", "once", "retries", "ignored"),
     declared.NO_OWN_STATE: chord([task("a", "unstored", "progress"), task("b")], task("c")),
+    declared.GROUP_ERROR: chord([task("a", "fails", "hook_stores"), task("b")], group(task("c"), task("d"))),
+    declared.SHARED_ID: (
+        task("a").replaced_by(chord([task("b")], group(task("c", "fails"), task("d", "fails")))).on_error(task("e"))
+    ),
 }
 
 
