@@ -83,7 +83,7 @@ def _act(self, *args, plan, canvas):
     if plan.has("fails"):
         raise Declined(plan.name)
     if plan.has("adds") and request.chord:
-        self.add_to_chord(added.s(canvas))
+        self.add_to_chord(added.s(canvas=canvas))
     if plan.becomes:
         with suppress(Ignore):  # raised below, so that a replacement that Celery refuses leaves no row
             self.replace(signature_of(plan.becomes[0], canvas))
