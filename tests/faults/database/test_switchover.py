@@ -118,7 +118,7 @@ flow()
     ("way", "with_django"), [("one address", True), ("one address", False), ("several hosts", False)]
 )
 async def test_an_idle_worker_and_a_reader_of_results_follow(pair, tmp_path, way, with_django):
-    """An idle worker only writes once a minute, so no failed write can lead it to the new primary in time."""
+    """The reader of results writes nothing after the switchover until it has read a result from the new primary."""
     project, switched = Project(pair.dsns[way], with_django=with_django), tmp_path / "switched"
     await Project(pair.account, with_django=with_django).install()  # the proxy does not follow DDL
     async with project.worker("-c", "1"), project.script(SENDER.format(switched=str(switched))) as sender:
