@@ -31,7 +31,7 @@ class OwnLimits:
     def __init__(self, times: Times, slot: int) -> None:
         self._times, self._slot = times, slot
         self.spent = False
-        self._alarm: Callable[[], None] | None = None
+        self._alarm: Callable[..., None] | None = None
         OwnLimits.current = self
 
     def interrupt_is_due(self) -> bool:
