@@ -1,17 +1,21 @@
 """An idle receiver with RECEIVER_AUTO_REPLAY=1 replays nothing while a dump without table locks is being loaded."""
 
 import asyncio
+from datetime import UTC, datetime
 from itertools import count
 
 import pytest
 
 from receiver import Receiver
+from receiver.inbox.state import note_pruned
 from receiver.restore import fence, watch
 from receiver.restore.recovery import Recovery
 from tests.faults.database.test_fence import client
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.restoring import credit_wallet, problems
+from tests.support.receiver import business
+from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.restoring import HANDLER, credit_wallet, orders, problems
 
 OPTIONS = ("--single-transaction", "--no-tablespaces", "--compact", "--add-drop-table", "--skip-add-locks")
 
@@ -97,3 +101,23 @@ async def test_it_pauses_after_whichever_statement_it_first_looks(load_under_rec
     for first_look in count(1):
         if await load_under_receiver(first_look, fence_is) == first_look:
             break
+
+
+@pytest.mark.long
+async def test_a_second_receiver_and_pruned_rows_pause_nothing(receiver, variables, results, api, monkeypatch):
+    rounds, variables = Rounds(monkeypatch), variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
+    scope = {"consumer_name": "task-result-view", "queue_id": api.queue_id}
+    await receiver.sql(business.TABLE)
+    async with Receiver(variables=variables) as first, ReceiverProcess("consume", variables=variables) as second:
+        await second.logged(message("consuming"))
+        await rounds.run_one()
+        tasks = await results(6)
+        await rounds.run_one()
+        # What `prune --tasks` does, which itself only takes old rows.
+        await receiver.lane().run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
+        for table in ("receiver_inbox", "receiver_task_views"):
+            await receiver.sql(f"DELETE FROM {table}")
+        await rounds.run_one()
+        assert (await first.problems(), await problems(variables)) == ({}, "")
+        tasks += await results(2)
+    assert await orders(receiver.dsns.admin) == dict.fromkeys(tasks, 1)

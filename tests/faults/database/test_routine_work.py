@@ -59,7 +59,7 @@ async def assert_undisturbed(process, variables):
     "kinds", [pytest.param(REBUILDS, id="rebuilds"), pytest.param(OTHERS, id="others", marks=pytest.mark.long)]
 )
 async def test_statements_of_an_administrator(receiver, variables, results, api, kinds):
-    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    dsn, variables = receiver.dsns.admin, variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
     await receiver.sql(business.TABLE)
     async with hasty(variables) as process, admin.session(dsn) as administrator:
         await process.logged(message("consuming"))

@@ -66,7 +66,7 @@ class OwnLimits:
     def paused(self, most_s: float, after_s: float) -> Iterator[None]:
         """See `time_limits_paused`."""
         if signal.getsignal(ALARM) is self._alarm and self._alarm is not None:
-            self._alarm()  # if the signal is already on its way, it would hit the block halfway
+            self._alarm(ALARM, None)  # if the signal is already on its way, it would hit the block halfway
         began = lease_clock.now()
         # A limit that is over stays so, or a handler that pauses all the time would never get its signal.
         if self.interrupt_is_due() or self._times.soft[self._slot] <= began:
