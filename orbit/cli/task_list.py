@@ -102,6 +102,9 @@ def list_tasks(
         searched.add(Kind.of_task(task))
         return selection.has(task) and not (only_open and was_retried(task))
 
+    def wanted_in(found: TaskPage) -> list[TaskSummary]:
+        return [task for task in found.tasks if wanted(task)]
+
     if keys:
         in_states: list[TaskState | None] = [*chosen] or [None]
         page = chained(list(product(dict.fromkeys(keys), in_states)), _page_of_key)
@@ -124,7 +127,7 @@ def list_tasks(
     print_list(
         out,
         page_with if narrowed else page,
-        lambda found: filter(wanted, found.tasks),
+        wanted_in,
         after=after,
         limit=limit,
         nothing=f"there are no such tasks with the key {' or '.join(keys)}"
