@@ -67,7 +67,8 @@ def _chord(stalled: Stalled) -> Problem:
         " To give the chord up, cancel its callback on the dashboard, or run:",
         command=f"receiver outbox discard {shell_arguments(flow.join.key or '')}",
         section=_SECTION,
-        urgent=not stalled.may_be_sending,
+        # An ignored member may be waiting for a webhook, and no row says that this will not come.
+        urgent=not (stalled.member or stalled.may_be_sending),
     )
 
 

@@ -11,7 +11,7 @@ import json
 import re
 from base64 import b64decode
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
@@ -23,9 +23,11 @@ from receiver.repair.prune.removal import batches
 from receiver.repair.prune.sweep import paced
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 
     from receiver.inbox.access import Rows
+
+T = TypeVar("T")
 
 PAGE: Final = 1000
 SENDING: Final = timedelta(days=1)
@@ -70,8 +72,13 @@ class Searched(NamedTuple):
         """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
         if chord.group_id.encode() in self.text:
             return True
-        is_certain = self.is_whole and _SEARCHABLE_ID.fullmatch(chord.group_id) is not None
+        is_certain = self.is_whole and is_searchable(chord.group_id)
         return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + SENDING
+
+
+def is_searchable(group_id: str) -> bool:
+    """Whether every serializer writes this id as it is. An application can choose any text."""
+    return _SEARCHABLE_ID.fullmatch(group_id) is not None
 
 
 def searched(message: Mapping[str, Any]) -> Searched:
@@ -93,7 +100,7 @@ async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord
     if not left:
         return left
     async for key, state, request in _without_success(rows, names):
-        if (message := await _message_in(rows, request)) is not None:
+        if (message := await message_in(rows, request, _decoded)) is not None:
             is_blocked = state == State.BLOCKED
             left = {one for one in left if one.key == key or not message.may_lead_to(one, is_blocked=is_blocked)}
         if not left:
@@ -109,8 +116,8 @@ async def _without_success(rows: Rows, names: Sequence[str]) -> AsyncIterator[tu
                 yield row
 
 
-async def _message_in(rows: Rows, request: bytes) -> Searched | None:
-    """Return None for a task that is not Celery's, or that no worker could read either."""
+async def message_in(rows: Rows, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
+    """Decode a request's message. Return None for a task that is not Celery's, or that no worker could read either."""
     try:
         task = json.loads(request)
         if task.get("payload_version") != PAYLOAD_VERSION:
@@ -118,9 +125,13 @@ async def _message_in(rows: Rows, request: bytes) -> Searched | None:
         message = task["payload"]
         if "stored" in message and (parts := await rows.fetch(PARTS, sha256=str(message["stored"]["sha256"]))):
             message = json.loads("".join(part for (part,) in parts))
-        try:
-            return searched(decrypted(message))
-        except KeyMissing:
-            return searched(message)._replace(is_whole=False)
+        return decode(message)
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
         return None
+
+
+def _decoded(message: Mapping[str, Any]) -> Searched:
+    try:
+        return searched(decrypted(message))
+    except KeyMissing:
+        return searched(message)._replace(is_whole=False)

@@ -53,20 +53,21 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
     )
     assert await check(desk) == Stalls(), "the members are still in the outbox"
     async with desk.working():
-        found = await eventually(lambda: status(desk), lambda found: len(found["problems"]) == 2)
+        found = await eventually(lambda: status(desk), lambda found: len(found.get("warnings", ())) == 2)
+        assert found["problems"] == [], "a webhook may still complete these members"
         assert [flow["callback_id"] for flow in found["flows_stalled"]] == ["repaired", "given-up"]
         page = await eventually(lambda: desk.open("./"), lambda page: "Ignore" in page.text)
         assert WORKS not in {page.title, found["verdict"]}
         assert all(flow["chord"] in page.text for flow in found["flows_stalled"])
 
-        assert "orbit task retry member" in found["problems"][0]
+        assert "orbit task retry member" in found["warnings"][0]
         desk.broken.unlink()
         async with desk.connect() as connections:
             await connections.client.retry_task("again", (await desk.task("member")).facts.run.task.task_id)
         assert [stalled.flow.callback_id for stalled in (await check(desk)).stalled] == ["given-up"]
         await desk.until(repaired="succeeded")
 
-        command = found["problems"][1].rpartition("run: receiver ")[2]
+        command = found["warnings"][1].rpartition("run: receiver ")[2]
         assert (await ran.one(*command.split(), variables=desk.variables)).code == 0
         await eventually(lambda: status(desk), lambda found: found.get("verdict") == WORKS)
 
