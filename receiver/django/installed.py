@@ -7,7 +7,6 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.runtime.settings import unless_blank
 from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
@@ -32,7 +31,7 @@ def alias() -> str:
 def receiver_name() -> str:
     """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
     setting = is_running() and (
-        unless_blank(os.environ, "RECEIVER_NAME") or getattr(django_settings(), "RECEIVER_NAME", None)
+        os.environ.get("RECEIVER_NAME", "").strip() or getattr(django_settings(), "RECEIVER_NAME", None)
     )
     return str(setting or DEFAULT_NAME)
 
