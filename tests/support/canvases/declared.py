@@ -63,8 +63,9 @@ def _lacks_retry_state(verdict, their, our):
 
 
 def _lacks_own_state(verdict, their, our):
-    is_member = Fact("declared", NO_OWN_STATE, f"<{their.subject}>") in verdict.theirs
-    return is_member and their.kind == "state" and our.detail == "PENDING null"
+    """A task that the member's hook has sent also finds no state."""
+    is_member = Fact("declared", NO_OWN_STATE, f"<{their.subject.removesuffix('.hook')}>") in verdict.theirs
+    return is_member and our.detail in {"PENDING null", "[PENDING]"}
 
 
 def _sharing_id(verdict, fact):
