@@ -99,7 +99,7 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
 def _entry_lines(entries: list[dict[str, Any]]) -> Iterator[str]:
     """Tell the last runs of Celery's schedule. Those that could not be sent come first, so that they are shown."""
     for one in sorted(entries, key=lambda one: one["error"] is None)[:ENTRIES_SHOWN]:
-        unsent = f", which could not be sent: {one['error']}" if one["error"] else ""
+        unsent = f"; it fails to send its task: {one['error']}" if one["error"] else ""
         yield f"last run of {one['name']}: {one['last_run_at'] or 'never'}{unsent}"
     if len(entries) > ENTRIES_SHOWN:
         yield "the schedule has more entries; see: receiver status --json"

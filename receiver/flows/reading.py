@@ -111,7 +111,7 @@ TASKS_OF_KEYS: Final = sql(
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
 FAILED_STEPS: Final = sql(
-    "SELECT r.result_id, "
+    "SELECT r.result_id, r.state, "
     + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
     + " FROM receiver_results AS r FORCE INDEX (PRIMARY) STRAIGHT_JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " ON v.consumer_name IN ($names) AND v.queue_id IN ($queues) AND v.task_id = r.task_id"
@@ -122,10 +122,10 @@ FAILED_STEPS: Final = sql(
 """A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
 written the member's state."""
 ANNOUNCED_CODES: Final = sql(
-    f"SELECT operation_key, {_IN_PAYLOAD.format('end.code')} FROM receiver_outbox FORCE INDEX (PRIMARY)"
-    " WHERE operation_key IN ($keys)"
+    f"SELECT operation_key, {_IN_PAYLOAD.format('end.code')}, {_IN_PAYLOAD.format('end.state')}"
+    " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
-"""If an announcement has written a state, it has the error code of the task that it is about."""
+"""If an announcement has written a state, it has the error code of the task that it is about, or is a chord's task."""
 
 
 class Member(NamedTuple):
@@ -324,12 +324,15 @@ class Flows:
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[one.id for one in members], names=names, queues=queues)
-        announced = dict(await self._fetch(ANNOUNCED_CODES, keys=[key for _, _, key, _ in rows if key]))
+        writers = await self._fetch(ANNOUNCED_CODES, keys=[key for *_, key, _ in rows if key])
+        announced = {key: code for key, code, _ in writers}
+        of_chords = {key for key, _, state in writers if state == "JOINED"}
         found = {}
-        for member, step, key, code in rows:
+        for member, state, step, key, code in rows:
+            is_cancelled_callback = key in of_chords and state == REVOKED
             if announced.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
                 found[member] = Member(member, "DISCARDED", step)
-            elif (code or announced.get(key)) in {REVOKED, "EXPIRED"}:
+            elif is_cancelled_callback or (code or announced.get(key)) in {REVOKED, "EXPIRED"}:
                 found[member] = Member(member, "CANCELLED", step, is_cancelled=True)
             else:
                 found[member] = Member(member, FAILED, step)

@@ -51,7 +51,8 @@ def _chord(stalled: Stalled) -> Problem:
     if stalled.member:
         reason = (
             f"The task {stalled.member} has raised Ignore, so the chord waits until your application calls"
-            f" `mark_as_done` for it. `orbit task retry {shell_arguments(stalled.member)}` runs it again."
+            f" `mark_as_done` with its request. If that will never happen,"
+            f" `orbit task retry {shell_arguments(stalled.member)}` runs the task again."
         )
     elif stalled.may_be_sending:
         reason = (

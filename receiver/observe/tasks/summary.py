@@ -282,6 +282,9 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None, warnings: S
         parts.append("there is 1 warning" if len(warnings) == 1 else f"there are {len(warnings):,} warnings")
     if not parts and (failed := [one for one in groups if one.state is State.FAILED]):
         parts.append(f"the system works, but {_tasks(failed, 'has', 'have')} failed")
+    # A chord can fail without a failed task, as by a revocation or by `mark_as_failure`.
+    if not parts and (callbacks := [group for group in groups if group.cause == HELD]):
+        parts.append(f"the system works, but {_tasks(callbacks, 'waits', 'wait')} for a chord that has failed")
     level = Level.PROBLEM if problems else Level.ATTENTION if parts else Level.GOOD
     sentence = ", and ".join(parts) or "everything works"
     return Verdict(level, sentence[0].upper() + sentence[1:], [*others, *warnings])

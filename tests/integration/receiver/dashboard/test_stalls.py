@@ -73,6 +73,22 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
 
 
 @pytest.mark.medium
+async def test_a_chord_whose_inner_chord_was_given_up_is_named_with_a_command_that_works(desk, ran):
+    async def follow(advice):
+        command = advice.rpartition("run: receiver ")[2]
+        assert (await ran.one(*command.split(), variables=desk.variables)).code == 0
+
+    await desk.send(chord([chord([shrug.s(1), echo.s(2)], echo.s()), echo.s(3)], echo.s()))
+    async with desk.working():
+        found = await eventually(lambda: status(desk), lambda found: len(found.get("warnings", ())) == 2)
+        await follow(found["warnings"][1])
+        found = await eventually(lambda: status(desk), lambda found: found.get("notes") and "warnings" not in found)
+        assert found["verdict"] != WORKS
+        await follow(found["notes"][0])
+        await eventually(lambda: status(desk), lambda found: found.get("verdict") == WORKS)
+
+
+@pytest.mark.medium
 async def test_an_internal_task_is_named_while_it_keeps_failing(desk):
     await desk.send(chord([mail.s("ann")], echo.s().set(task_id="callback")))
     # As after a restore beside a separate Orbit, the chord's task runs although its join is not complete.
