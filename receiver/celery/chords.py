@@ -174,24 +174,27 @@ def _send(backend: Backend, callback: Any, chord: str, members: list[str], shape
         raise ChordError(f"Callback error: {error!r}") from error
 
 
-def _outcomes(backend: Backend, chord: str, ids: list[str]) -> Iterator[tuple[str, str]]:
-    """Yield the members' ids and contents. If the chord lacks its own copy, as from 0.7.0, the id's state counts."""
+def _outcomes(backend: Backend, chord: str, ids: list[str], *, succeeded: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the stored successes of these members, or their failures.
+
+    A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
+    """
     missing = set(ids)
     for part in (results.part_for(chord), results.TASK):
         for member, content in backend.read(results.READ_ALSO_EXPIRED, sorted(missing), part=part):
-            missing.remove(member)
-            yield member, content
+            meta = backend.meta_in(content)
+            if (meta["status"] == states.SUCCESS) == succeeded:
+                missing.remove(member)
+                yield member, meta
 
 
 def _successes(backend: Backend, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
     """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
     metas: dict[str, Mapping[str, Any]] = {}
     size = 0
-    for member, content in _outcomes(backend, chord, ids):
-        meta = backend.meta_in(content)
-        if meta["status"] == states.SUCCESS:
-            metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
-            size += len(backend.encode(meta["result"]))
+    for member, meta in _outcomes(backend, chord, ids, succeeded=True):
+        metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
+        size += len(backend.encode(meta["result"]))
         if size > MESSAGE_BYTES:
             raise BackendError(f"the members' values have more than the {MESSAGE_BYTES} bytes that a message can have")
     if lacking := next((one for one in ids if one not in metas), None):
@@ -210,8 +213,7 @@ def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[An
 
 def _failure_of(backend: Backend, chord: str, failed: list[str]) -> ChordError:
     """Return the error that Celery's own backends make of the first member that has failed."""
-    for _, content in _outcomes(backend, chord, failed[:1]):
-        meta = backend.meta_in(content)
+    for _, meta in _outcomes(backend, chord, failed[:1], succeeded=False):
         error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")
         error.__cause__ = meta["result"] if isinstance(meta["result"], Exception) else None
         return error

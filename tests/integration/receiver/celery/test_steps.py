@@ -134,3 +134,16 @@ async def test_cancelling_the_callback_of_an_inner_chord_fails_the_outer_one(sit
         assert [await repairs.discard(lane, Join._make(row.values())) for _ in range(2)] == [True, False]
     await site.run()
     assert (site.calls, await site.state("inner"), await site.state(result.id)) == (["errback"], "REVOKED", "FAILURE")
+
+
+async def test_a_member_that_an_old_worker_has_repaired_gives_its_value(site, shop):
+    (last, request), failed = suspended(site), await site.ended(site.task(lambda: 1 / 0).s())
+    await site.ended(watched(site, last))
+    # 0.7.0 stores the success of a retry, but leaves the chord's copy of the failure.
+    (failure,) = await shop.sql(f"SELECT HEX(content) AS content FROM receiver_results WHERE result_id = '{failed.id}'")
+    stale = f"state = 'FAILURE', content = UNHEX('{failure['content']}')"
+    await shop.sql(f"UPDATE receiver_results SET {stale} WHERE part <> ''")
+    assert await shop.sql("SELECT 1 FROM receiver_results WHERE part <> '' AND state = 'FAILURE'")
+    await to_thread(site.app.backend.mark_as_done, request().id, 2, request())
+    await site.run()
+    assert site.calls == [[1, 2]]
