@@ -29,7 +29,7 @@ class TaskNames:
         """Return the field `name`, or nothing if the task's handler is its name."""
         if task.payload_version != PAYLOAD_VERSION:
             return {}
-        handler = task.labels.get(TASK_LABEL, task.handler) if task.handler in CARRIERS else task.handler
+        handler = _own_handler(task)
         if is_hashed(handler) and handler not in self._by_handler:
             await self._read(client, task.task_id, handler)
         name = self._by_handler.get(handler, handler)
@@ -40,7 +40,7 @@ class TaskNames:
         if is_hashed(group.handler):
             page = await client.list_tasks(group.state, since=parse_time(group.newest_at, "newest_at"), limit=PAGE)
             for task in page.tasks:
-                if task.handler == group.handler:
+                if _own_handler(task) == group.handler:
                     return await self.of_task(client, task)
         return {}
 
@@ -53,3 +53,8 @@ class TaskNames:
             raise
         name = call_in(bytes(task.payload).decode()).name
         self._by_handler[handler] = name if name_of(name) == handler else handler
+
+
+def _own_handler(task: TaskSummary) -> str:
+    """Large calls, and those to another queue, share a handler, and have that of their task as a label."""
+    return task.labels.get(TASK_LABEL, task.handler) if task.handler in CARRIERS else task.handler

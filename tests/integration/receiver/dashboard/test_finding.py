@@ -67,10 +67,12 @@ async def test_an_id_without_hyphens_is_found_wherever_its_task_is(desk, ran):
 
 
 async def test_lists_and_the_log_have_the_applications_name_of_a_task(desk):
-    await desk.send(own=send_order.s(1), moved=send_order.s(2).set(queue="mail"), plain=charge.s(3))
+    await desk.send(own=send_order.s(1), plain=charge.s(3))
     await desk.send(carried=echo.s(1).set(queue="mail"))
     async with desk.working() as worker:
-        await desk.until(own="failed", moved="failed", plain="failed")
+        await desk.until(own="failed", plain="failed")
+        await desk.send(moved=send_order.s(2).set(queue="mail"))  # last, because the newest task names a cause
+        await desk.until(moved="failed")
         (line,) = await worker.logged(lambda line: (line["message"], line.get("id")) == ("event applied", "carried"))
     assert line["task_name"] == "shop.echo"
     names = {task["labels"]["id"]: task.get("name") for task in await orbit(desk, "task list --state failed")}
