@@ -63,7 +63,13 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
             collector.has_succeeded = True
 
     def mark_as_failure(
-        self, task_id: str, exc: object, traceback: str | None = None, request: Any = None, *more: Any, **options: Any
+        self,
+        task_id: str,
+        exc: object = None,
+        traceback: str | None = None,
+        request: Any = None,
+        *arguments: Any,
+        **options: Any,
     ) -> None:
         """See `mark_as_done`. Without a request, this only stores a state, and changes nothing that follows.
 
@@ -72,7 +78,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         collector = collecting.current()
         keeps_success = collector is not None and collector.has_succeeded and self.app.current_task is not None
         _note_end(task_id, failed=request is not None and not keeps_success)
-        super().mark_as_failure(task_id, exc, traceback, request, *more, **options)
+        super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
         members.fail_unreached(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
