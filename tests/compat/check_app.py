@@ -135,6 +135,7 @@ def test_a_replay_leads_to_the_chained_task_of_the_release(upgraded):
     assert_each_order_has_run_once(shop)
 
 
+@pytest.mark.long
 @for_data
 def test_orbit_dev_opens_the_folder_of_the_release(release, tmp_path):
     shutil.copy(SHOP, tmp_path)

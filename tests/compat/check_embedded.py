@@ -151,7 +151,7 @@ def test_retention_removes_the_releases_tasks_and_nothing_counts_as_lost(upgrade
     [
         pytest.param(False, False, id="no framework"),
         pytest.param(True, False, id="Django", marks=pytest.mark.long),
-        pytest.param(False, True, id="no framework, files replaced"),
+        pytest.param(False, True, id="no framework, files replaced", marks=pytest.mark.long),
         pytest.param(True, True, id="Django, files replaced", marks=pytest.mark.long),
     ],
 )

@@ -182,6 +182,7 @@ def test_the_schedule_passes_to_todays_worker_and_back(release, shop):
     assert shop.sql("SELECT SUM(runs) FROM receiver_beat") == shop.sql("SELECT COUNT(*) FROM receiver_outbox")
 
 
+@pytest.mark.long
 def test_a_replay_of_the_releases_results_sends_no_step_again(release, mysql, tmp_path):
     """After a restore, a separate Orbit can only recognise the steps by their keys."""
     at_rest = f"DUAL WHERE ({UNFINISHED}) = 0"
