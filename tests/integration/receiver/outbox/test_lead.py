@@ -69,6 +69,11 @@ async def test_a_leader_that_cannot_have_a_task_started_passes_the_lead_on(appli
         relay.work_with(SimpleNamespace(free=0, has_backlog=False, leaves_to_others=lambda _: False))
         await run(relay)
 
+    async def run_after_first_row(relay):
+        # A leader passes the lead on before it claims its rows, so its successor could get to the first one sooner.
+        await until(lambda: gate.sent)
+        await run(relay)
+
     async def commit_and_look():
         keys.append(f"order-{len(keys):04}")
         await application.commit(keys[-1])
@@ -84,6 +89,7 @@ async def test_a_leader_that_cannot_have_a_task_started_passes_the_lead_on(appli
                 patch.setattr(Relay, "run", run_with_full_worker)
             await stack.enter_async_context(application.receiver(ORBIT_URL=gate.url))
             first = await leader(application)
+        monkeypatch.setattr(Relay, "run", run_after_first_row)
         await stack.enter_async_context(application.receiver())
         await leader(application, followers=1)
         await eventually(commit_and_look, lambda found: found and found != [first])
