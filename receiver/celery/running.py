@@ -27,7 +27,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import collecting, envelope, errbacks, failures, first_sent, large, members, quiet, steps, values
+from receiver.celery import collecting, envelope, errbacks, failures, first_sent, large, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.stand_in import StandIn
 from receiver.celery.writing import holding_successors, rows_of, write
@@ -278,10 +278,8 @@ class Run:
         elif self._stores and self._stored_state() in known:
             # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
             # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
-            if collecting.current() is not None:
-                if self._context.get("chord"):
-                    task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
-                members.fail_unreached(task.app, self._context.get("chain"))
+            if collecting.current() is not None and self._context.get("chord"):
+                task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
         elif "error" in end:
             error = failures.error_in(end, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing

@@ -12,6 +12,7 @@ from orbit.mysql.lane import Lane
 from receiver.flows import repairs
 from receiver.flows.decision import Join
 from receiver.flows.joins import COLUMNS
+from receiver.testing import apply, make_event
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
@@ -144,6 +145,20 @@ async def test_a_member_that_an_old_worker_has_repaired_gives_its_value(site, sh
     stale = f"state = 'FAILURE', content = UNHEX('{failure['content']}')"
     await shop.sql(f"UPDATE receiver_results SET {stale} WHERE part <> ''")
     assert await shop.sql("SELECT 1 FROM receiver_results WHERE part <> '' AND state = 'FAILURE'")
+    await to_thread(site.app.backend.mark_as_done, request().id, 2, request())
+    await site.run()
+    assert site.calls == [[1, 2]]
+
+
+async def test_a_late_review_of_a_step_that_has_succeeded_does_not_fail_its_chord(site, shop):
+    (last, request), first = suspended(site), site.task(lambda: None)
+    await site.ended(watched(site, first.s() | last))
+    (success,) = [event for event in site.events if event.handler == first.name]
+    # As if an operator's retry had been quicker than the announcement of the review.
+    about = {name: getattr(success, name) for name in ("key", "handler", "labels", "queue_id")}
+    review = make_event(state="NEEDS_REVIEW", error_code="EXIT_1", effect_uncertain=True, **about)
+    await apply(site.app, review, dsn=shop.dsn)
+    assert await site.run(), "the review was announced"
     await to_thread(site.app.backend.mark_as_done, request().id, 2, request())
     await site.run()
     assert site.calls == [[1, 2]]
