@@ -20,7 +20,9 @@ setup/              the tables, the subscription, and the checks before the firs
 settings            the environment variables
 encryption/         the keys and the cipher for encrypted tasks
 handler/            the user's function, and the SQLAlchemy objects that it gets
-inbox/              the schema, the one transaction over the inbox and the views, and the queue in front of it
+inbox/              the one transaction over the inbox and the views, and the queue in front of it
+config/             the parts of the settings that senders also need
+records/            the tables: their definitions, statements and rows
 
 Each imports only what stands below it.
 It uses `orbit.sdk` and `orbit.mysql`. Only `django/dashboard/embedded.py` imports the platform, so that Django's admin
@@ -59,8 +61,8 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction, Transaction
-    from receiver.inbox.schema import include_name, include_name_embedded, metadata
     from receiver.outbox.progress import TaskResult
+    from receiver.records.schema import include_name, include_name_embedded, metadata
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
 else:
@@ -71,7 +73,7 @@ else:
             "receiver.app.definition": "App",
             "receiver.handler.router": "Router",
             "receiver.handler.transaction": "SyncTransaction Transaction",
-            "receiver.inbox.schema": "include_name include_name_embedded metadata",
+            "receiver.records.schema": "include_name include_name_embedded metadata",
             "receiver.outbox.progress": "TaskResult",
             "receiver.service": "Receiver",
             "receiver.setup.binding": "BindingRefused",

@@ -21,16 +21,16 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
+from receiver.config import names
+from receiver.config.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
+from receiver.config.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
+from receiver.config.retention import EMBEDDED_RETENTION, RETENTION_VARIABLE, Retention, parse_retention
 from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
-from receiver.inbox import names
-from receiver.inbox.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
-from receiver.inbox.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
-from receiver.inbox.retention import EMBEDDED_RETENTION, RETENTION_VARIABLE, Retention, parse_retention
-from receiver.inbox.schema import CONSUMER_NAME_LENGTH
+from receiver.records.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

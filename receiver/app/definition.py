@@ -28,11 +28,11 @@ from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
+from receiver.config.names import DEFAULT_NAME
 from receiver.encryption.keys import configured_keys
 from receiver.flows.end import carried_by, has_end, without_end
 from receiver.handler.router import OTHERS, NoRoute, Router
 from receiver.handler.secrecy import note_decrypted
-from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence

@@ -17,7 +17,7 @@ from receiver.django.installed import is_configured
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
 
 F = TypeVar("F", bound=Callable[..., Any])
 

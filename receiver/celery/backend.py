@@ -22,9 +22,13 @@ from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
 
-from receiver.celery import alone, chords, collecting, encrypted, errbacks, failures, members
+from receiver.celery import failures
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages import MESSAGE_BYTES
+from receiver.celery.exactly_once import errbacks
+from receiver.celery.messages import encrypted
+from receiver.celery.messages.conversion import MESSAGE_BYTES
+from receiver.celery.results import chords, members
+from receiver.celery.sending import alone, collecting
 from receiver.flows import results
 from receiver.flows.chords import NEVER_S
 from receiver.flows.end import State

@@ -50,7 +50,7 @@ class CeleryExtension(Extension):
     def add_tasks(self, app: App) -> None:
         """Add Celery's tasks, queues and result functions."""
         if app.celery is not None:
-            from receiver.celery.tasks import tasks_of
+            from receiver.celery.worker.tasks import tasks_of
 
             tasks_of(app).add_new()
 
@@ -64,7 +64,7 @@ class CeleryExtension(Extension):
         """Check Celery's tasks, schedule and settings."""
         if app.celery is None:
             return ()
-        from receiver.celery.misspelt import ignored_in
+        from receiver.celery.sending.misspelt import ignored_in
 
         return ignored_in(app.celery, checked)
 
@@ -72,7 +72,7 @@ class CeleryExtension(Extension):
         """Read the attribute of each task."""
         if app.celery is None:
             return {}
-        from receiver.celery.encrypted import option_of
+        from receiver.celery.messages.encrypted import option_of
 
         return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
@@ -88,7 +88,7 @@ class CeleryExtension(Extension):
                 )
             return None
         from orbit.sdk.runner.service import registry_of
-        from receiver.celery.worker import Worker
+        from receiver.celery.worker.lifecycle import Worker
 
         registry_of(app).keeps_programs = True
         return Worker(app, options)

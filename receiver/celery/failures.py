@@ -14,7 +14,7 @@ from celery.utils.time import maybe_make_aware
 from kombu.utils import json
 
 from orbit.runtime.exceptions import class_name, portable_line
-from receiver.celery import encrypted
+from receiver.celery.messages import encrypted
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.attempts import GivingUp, Retrying
 

@@ -11,11 +11,12 @@ from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
-from receiver.celery import first_sent, in_tests, outages, writing
 from receiver.celery.apps import sender_of
-from receiver.celery.control.refused import NotOffered
-from receiver.celery.declared import Declared
-from receiver.celery.messages import Message, step_id_of
+from receiver.celery.control.declared import Declared
+from receiver.celery.messages import first_sent
+from receiver.celery.messages.conversion import Message, step_id_of
+from receiver.celery.sending import in_tests, outages, writing
+from receiver.celery.sending.refused import NotOffered
 
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
@@ -93,7 +94,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         return queue_declare_ok_t(queue, self._size(queue), 0) if passive else Declared(queue, self._size)
 
     def _size(self, queue: str) -> int:
-        from receiver.celery import counting  # most senders never need it
+        from receiver.celery.control import counting
 
         return counting.count(queue)
 

@@ -12,11 +12,11 @@ from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
 from receiver.flows.decision import State
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
-from receiver.inbox.state import CALL_S
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
 from receiver.observe.stalls.cancelled import cancelled_chords
 from receiver.outbox.rows import Outbox
+from receiver.records.state import CALL_S
 from receiver.restore.gone import Gone
 from receiver.settings import load_consume
 

@@ -29,10 +29,10 @@ from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.django.installed import is_embedded
 from receiver.embedded.child import EmbeddedFailed
-from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
+from receiver.records.access import Rows, if_migrated
+from receiver.records.state import CALL_S
 from receiver.repair.prune.needs import lacks
 from receiver.restore.fence import CREATE, UNFENCED, is_paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong

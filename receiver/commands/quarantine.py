@@ -32,7 +32,6 @@ from receiver.commands.errors import sentence
 from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
 from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
-from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
@@ -40,6 +39,7 @@ from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
+from receiver.records.body import Body, body_of
 from receiver.repair import results
 from receiver.restore.deliveries import deliveries_in, frozen, tried_deliveries
 from receiver.settings import load, load_consume

@@ -21,8 +21,8 @@ from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import say
 from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import VARIABLE
-from receiver.inbox.queries import CALL_S, Queries
 from receiver.quarantine.rows import Quarantine, State
+from receiver.records.queries import CALL_S, Queries
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import WRONG, load_consume
 from receiver.setup.subscribe import located
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 
     from orbit.terminal.lines import Members
-    from receiver.inbox.queries import StoredEvent
     from receiver.quarantine.rows import Entry
+    from receiver.records.queries import StoredEvent
     from receiver.settings import Settings
 
 EVENT_FIRST: Final = (

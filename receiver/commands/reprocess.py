@@ -20,9 +20,9 @@ from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.handler.function import is_handler_named
-from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
 from receiver.observe.mistakes import usual_handler
+from receiver.records import state
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import BUDGET_S, Position, Run

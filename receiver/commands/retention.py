@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 from orbit.runtime.settings import Environment
 from orbit.terminal.durations import doubt_about, spelled_out
+from receiver.config.retention import RETENTION_VARIABLE, times_in
 from receiver.django.installed import django_settings, is_running
-from receiver.inbox.retention import RETENTION_VARIABLE, times_in
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.inbox.retention import Retention
+    from receiver.config.retention import Retention
 
 
 def doubt_about_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:

@@ -30,19 +30,19 @@ from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.commands.task_ids import history_named, task_in
 from receiver.commands.tasks import say_state
 from receiver.flows.reading import Flows
-from receiver.inbox.body import Body, body_of
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
 from receiver.observe.flows import progress_of
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import State
+from receiver.records.body import Body, body_of
 from receiver.settings import load
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
-    from receiver.inbox.queries import Queries
     from receiver.outbox.rows import Entry
     from receiver.quarantine.rows import Quarantine
+    from receiver.records.queries import Queries
     from receiver.settings import Settings
 
 

@@ -16,7 +16,7 @@ from receiver.commands.run import say, with_settings
 from receiver.settings import load
 
 if TYPE_CHECKING:
-    from receiver.inbox.queries import Queries, StoredEvent
+    from receiver.records.queries import Queries, StoredEvent
     from receiver.settings import Settings
 
 PAGE: Final = 200

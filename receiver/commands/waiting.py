@@ -26,7 +26,7 @@ from receiver.commands.run import read_settings, run
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.django.installed import is_embedded
 from receiver.embedded.access import may_be_embedded
-from receiver.inbox.state import CALL_S
+from receiver.records.state import CALL_S
 from receiver.settings import check_options, load, load_dsn
 from receiver.setup.binding import unless_older
 

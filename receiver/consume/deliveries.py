@@ -31,8 +31,8 @@ from receiver.inbox.outcome import (
     facts_of,
 )
 from receiver.inbox.queue import Entry
-from receiver.inbox.schema import receiver_inbox
 from receiver.observe.backlog import DISCARDED
+from receiver.records.schema import receiver_inbox
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

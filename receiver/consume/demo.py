@@ -25,9 +25,9 @@ from orbit.sdk import (
     new_operation_key,
 )
 from receiver.inbox.outcome import Applied, EventRefused, Undecided
-from receiver.inbox.queries import CALL_S, Queries
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
+from receiver.records.queries import CALL_S, Queries
 from receiver.setup.binding import read_database
 from receiver.setup.startup import check_at_start
 

@@ -22,13 +22,13 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.consume.deliveries import report_stored
-from receiver.inbox.access import if_migrated
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute
 from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.rows import MOST
+from receiver.records.access import if_migrated
 from receiver.restore.deliveries import discarded_in_orbit, frozen
 from receiver.setup.binding import unless_older
 

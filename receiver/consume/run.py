@@ -64,9 +64,9 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
+    from receiver.config.retention import Retention
     from receiver.handler.transaction import OnResult
     from receiver.inbox.health import Health
-    from receiver.inbox.retention import Retention
     from receiver.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]

@@ -16,11 +16,11 @@ from orbit.protocol.celery import ID_LABEL
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
-from receiver.inbox.access import named
 from receiver.observe.tasks.state import Action, Place, State
 from receiver.outbox import revocations
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import CALL_S, Outbox
+from receiver.records.access import named
 from receiver.repair.results import discard_results, retry_results
 
 if TYPE_CHECKING:

@@ -18,7 +18,6 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
 from receiver.explanations import sentence
-from receiver.inbox.beat import MOST_ENTRIES
 from receiver.observe.beat import BeatRows, beat_problems
 from receiver.observe.survey import survey
 from receiver.observe.tasks.history import find, find_earlier_step, history_for, is_ref
@@ -26,6 +25,7 @@ from receiver.observe.tasks.lists import page_of
 from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import summary_of, verdict_on
+from receiver.records.beat import MOST_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

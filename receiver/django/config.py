@@ -19,6 +19,7 @@ from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
+from receiver.config.logins import BACKEND, use_backend
 from receiver.django.installed import (
     ALIAS_SETTING,
     APP,
@@ -30,7 +31,6 @@ from receiver.django.installed import (
 )
 from receiver.encryption.keys import KEYS_SETTING
 from receiver.handler.call import VARIABLE, load_handler
-from receiver.inbox.logins import BACKEND, use_backend
 from receiver.settings import DSN_VARIABLE
 
 if TYPE_CHECKING:

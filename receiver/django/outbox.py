@@ -10,12 +10,12 @@ from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
 from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
-from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.insert import insert_for
 from receiver.outbox.progress import parameters
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
+from receiver.records.outbox.errors import outbox_advice
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

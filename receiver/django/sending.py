@@ -18,10 +18,10 @@ from django.db import Error, InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
 from receiver.django.installed import alias
-from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.idle import ANSWER_S, LOCK_S, insert_alone, read_alone, transaction_on
 from receiver.outbox.insert import Write
 from receiver.outbox.outages import NoPrimary, is_waiting
+from receiver.records.outbox.errors import outbox_advice
 
 _BUSY_S: Final = 10
 _LOST: Final = (InterfaceError, OperationalError)

@@ -9,7 +9,7 @@ from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
 from receiver.django.installed import alias
-from receiver.inbox.schema import ddl
+from receiver.records.schema import ddl
 from receiver.setup.dialect import ddl_for
 from receiver.setup.migrate import STEPS
 

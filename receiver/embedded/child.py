@@ -15,9 +15,9 @@ import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
+from receiver.config.logins import has_backend, load_dsn
 from receiver.embedded.login import answer_logins
 from receiver.encryption.keys import KEYS_VARIABLES
-from receiver.inbox.logins import has_backend, load_dsn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -13,8 +13,8 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
-from receiver.inbox.access import if_migrated, sql
-from receiver.inbox.state import CALL_S
+from receiver.records.access import if_migrated, sql
+from receiver.records.state import CALL_S
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
 from receiver.setup import mode
 from receiver.setup.binding import DATABASE_ID

@@ -14,9 +14,9 @@ from orbit.protocol.embedded import RESTORED, Serve
 from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.logs import get_logger
+from receiver.config.names import DSN_VARIABLE
 from receiver.embedded.child import Child, EmbeddedFailed, GivenUp, close_in_forks
 from receiver.embedded.halt import halt
-from receiver.inbox.names import DSN_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

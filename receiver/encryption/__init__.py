@@ -1,4 +1,4 @@
-"""`encrypted=True`: the keys and the cipher. `receiver.app.encrypted` and `receiver.celery.encrypted` apply them.
+"""`encrypted=True`: the keys and the cipher. The modules `encrypted` of the App and of Celery apply them.
 
 keys      reads the settings
 cipher    encrypts, decrypts, and makes the digests by which two encrypted tasks are compared

@@ -1,4 +1,4 @@
-"""Decrypt a stored message of Celery. `receiver.celery.encrypted` has its form."""
+"""Decrypt a stored message of Celery. `receiver.celery.messages.encrypted` has its form."""
 
 from __future__ import annotations
 

@@ -21,12 +21,12 @@ import msgspec
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.flows import joins
 from receiver.flows.decision import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
-from receiver.inbox.access import Rows, sql
 from receiver.outbox import after, successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
 from receiver.outbox.progress import Progress
 from receiver.outbox.request import NO_QUEUE
+from receiver.records.access import Rows, sql
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -16,11 +16,11 @@ from orbit.mysql.rows import RepeatedRow
 from receiver.flows import chords, joins, results
 from receiver.flows.decision import AFTER, FAILED, SUCCEEDED, State, is_news
 from receiver.flows.end import carried_by, has_end
-from receiver.inbox.access import named, sql
 from receiver.outbox import successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.progress import Progress
+from receiver.records.access import named, sql
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set

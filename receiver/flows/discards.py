@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from receiver.inbox.access import sql
 from receiver.outbox.successors import RESULT_DISCARDED
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction

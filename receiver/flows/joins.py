@@ -30,11 +30,11 @@ from receiver.flows.decision import (
     is_news,
     next_state,
 )
-from receiver.inbox.access import sql
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.order import head_start_s
 from receiver.outbox.replayed import is_unchecked
 from receiver.outbox.request import task_in, valid_time
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Written

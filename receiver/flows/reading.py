@@ -17,13 +17,13 @@ from receiver.flows.checks import LONGEST_S
 from receiver.flows.chords import join_id_of
 from receiver.flows.decision import AFTER, CHORD, FAILED, MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
 from receiver.flows.results import stored_id
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import after
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.rows import CALL_S, MOST, NAMED
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -45,8 +45,8 @@ from receiver.handler.router import NoRoute, Router, concluder_of, line_of_route
 from receiver.handler.secrecy import SECRECY, Secrecy, within
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
-from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.outcome import HandlerFailed
+from receiver.records.outbox.errors import outbox_advice
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -14,7 +14,7 @@ from sqlalchemy.dialects.mysql import insert
 
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Statement, bound, compile_statement, same
-from receiver.inbox.schema import receiver_inbox, receiver_task_views
+from receiver.records.schema import receiver_inbox, receiver_task_views
 
 NOT_NEWER: Final = 1690
 """ER_DATA_OUT_OF_RANGE: the error of ADVANCE_VIEW if the version is not higher than that of the view."""

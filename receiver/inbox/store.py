@@ -17,7 +17,6 @@ from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, 
 from receiver.inbox.calls import Calls, refusal
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
-from receiver.inbox.schema import SHAPES
 from receiver.inbox.statements import (
     ADVANCE_MANY,
     ADVANCE_UNLESS_SUCCEEDED,
@@ -29,6 +28,7 @@ from receiver.inbox.statements import (
     SELECT_VERSIONS,
     WAIT_FOR_INSERT,
 )
+from receiver.records.schema import SHAPES
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence

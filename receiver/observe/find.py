@@ -10,10 +10,10 @@ from orbit.protocol.celery import continuation_in
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.attempts import RETRYING
-from receiver.inbox.event_sql import KEY_INDEX
-from receiver.inbox.queries import TooLarge
 from receiver.observe.flows import progress_of
 from receiver.outbox.after import BLOCKED
+from receiver.records.event_sql import KEY_INDEX
+from receiver.records.queries import TooLarge
 from receiver.restore.deliveries import frozen, tried_deliveries
 from receiver.setup.binding import unless_older
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from orbit.sdk import OrbitClient
     from receiver.flows.reading import Flows
-    from receiver.inbox.queries import Queries, StoredEvent
     from receiver.outbox.rows import Entry
+    from receiver.records.queries import Queries, StoredEvent
 
 
 class NoKeyIndex(TooLarge):

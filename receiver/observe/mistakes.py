@@ -14,8 +14,8 @@ from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.named import is_named
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.inbox import state
-from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.records import state
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

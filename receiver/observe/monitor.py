@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
     from receiver.handler.mistakes import Mistakes
-    from receiver.inbox.beat import Lease
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
     from receiver.observe.node import NodeReader
@@ -38,6 +37,7 @@ if TYPE_CHECKING:
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
+    from receiver.records.beat import Lease
     from receiver.restore.watch import LossWatch
 
 ANSWER_S: Final = 2.0

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from receiver.flows.reading import Overview
-    from receiver.inbox.beat import Lease
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.outbox.rows import Listed, Summary
+    from receiver.records.beat import Lease
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""

@@ -15,7 +15,6 @@ from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from receiver.explanations import sentence
 from receiver.flows.reading import Flows
-from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
@@ -27,6 +26,7 @@ from receiver.observe.stalls.internal import failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
+from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.fence import is_paused
 from receiver.restore.loss import LossCheck, NodeTooOld

@@ -13,12 +13,12 @@ import pymysql
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment
-from receiver.inbox.names import DSN_VARIABLE
-from receiver.inbox.outbox_errors import outbox_advice
+from receiver.config.names import DSN_VARIABLE
 from receiver.outbox.activity import note_write
 from receiver.outbox.idle import ANSWER_S, LOCK_S, insert_alone, read_alone, transaction_on
 from receiver.outbox.insert import Write, insert_for
 from receiver.outbox.outages import NoPrimary, is_waiting
+from receiver.records.outbox.errors import outbox_advice
 
 
 def commit(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:

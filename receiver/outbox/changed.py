@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.inbox import state
+from receiver.records import state
 from receiver.setup.names import OWNER
 
 if TYPE_CHECKING:

@@ -15,10 +15,10 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
-from receiver.inbox.access import sql
 from receiver.outbox import changed
 from receiver.outbox.outcome import HELD, State
 from receiver.outbox.request import NO_QUEUE, valid_time
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import NotCommitted
-from receiver.inbox.access import sql
 from receiver.outbox import commits
 from receiver.outbox.commits import CALL_S, WAIT_S, CommitWatch
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

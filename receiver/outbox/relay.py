@@ -21,7 +21,6 @@ from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
-from receiver.inbox.access import again, if_migrated
 from receiver.outbox import changed, claims
 from receiver.outbox.activity import Activity
 from receiver.outbox.lead import Lead
@@ -31,6 +30,7 @@ from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.outbox.sending import Sender
 from receiver.outbox.ways import Chooser, Condition, Role, Way, role_of, sent_by_one
+from receiver.records.access import again, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.outbox import after
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.revocations import Revocation, Target
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -8,8 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.inbox.access import Rows, if_migrated, sql
-from receiver.inbox.event_sql import NOW
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import changed
 from receiver.outbox.claims import LEASE_S
@@ -17,6 +15,8 @@ from receiver.outbox.order import lateness
 from receiver.outbox.outcome import State
 from receiver.outbox.replayed import is_held, is_unchecked
 from receiver.outbox.request import NO_QUEUE, valid_time
+from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.event_sql import NOW
 from receiver.setup.binding import DATABASE_ID
 
 if TYPE_CHECKING:

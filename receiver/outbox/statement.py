@@ -31,13 +31,13 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
 from receiver.handler.current import BEFORE_TASK, CURRENT
 from receiver.handler.guard import NotAllowed
-from receiver.inbox.outbox_errors import outbox_advice
-from receiver.inbox.schema import receiver_outbox
 from receiver.outbox import after
 from receiver.outbox.activity import note_write
 from receiver.outbox.insert import BY_CONTENT, BY_DIGEST, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
 from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
+from receiver.records.outbox.errors import outbox_advice
+from receiver.records.schema import receiver_outbox
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from receiver.app.exactly_once import MARK
-from receiver.inbox.access import if_migrated, sql
 from receiver.quarantine.rows import COLUMNS, IS_STORED, MINE, UNSTORED, Quarantine, entry_of
+from receiver.records.access import if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.app import exactly_once
-from receiver.inbox.access import named
 from receiver.outbox.insert import by_payload, insert_for
 from receiver.outbox.request import row_of
+from receiver.records.access import named
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -26,11 +26,12 @@ def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str
     if find_spec("celery") is None:
         _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
         return None
-    from receiver.celery import failures, messages  # Celery is optional
+    from receiver.celery import failures
+    from receiver.celery.messages import conversion
 
     if end is None:
         end = failures.end_of(failures.Discarded(f"the result of task {event.task_id} was discarded"))
-    task = messages.failure_notice(exactly_once.payload_in(event), event.event_id, end)
+    task = conversion.failure_notice(exactly_once.payload_in(event), event.event_id, end)
     return by_payload(row_of(*task), task.key)
 
 

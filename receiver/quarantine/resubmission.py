@@ -46,9 +46,9 @@ def handler_for(app: App) -> OnResult:
             version = (exactly_once.versions_in(event) or "").partition(" ")[0]
             await _submit(tx, event, task, plain_payload(version, payload))
             return
-        from receiver.celery import messages  # Celery is optional
+        from receiver.celery.messages import conversion
 
-        made = messages.submission(app.celery, messages.message_in(payload))
+        made = conversion.submission(app.celery, conversion.message_in(payload))
         await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
 
     return resubmit
@@ -86,9 +86,9 @@ async def waiting(app: App, quarantine: Quarantine) -> list[str]:
 def is_ready(app: App, event: Event) -> bool:
     """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
     if exactly_once.versions_in(event) in exactly_once.CELERY_BODIES and app.celery is not None:
-        from receiver.celery import messages  # Celery is optional
+        from receiver.celery.messages import conversion
 
-        return messages.is_ordinary(app.celery, messages.message_in(exactly_once.payload_in(event)))
+        return conversion.is_ordinary(app.celery, conversion.message_in(exactly_once.payload_in(event)))
     task = _task_of(app, event)
     return task is not None and task.body is None
 

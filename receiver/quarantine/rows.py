@@ -26,12 +26,12 @@ from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.app import exactly_once
 from receiver.flows import discards
-from receiver.inbox import view_sql
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
 from receiver.outbox.activity import note_write
 from receiver.quarantine.notice import named_insert, notice_of
 from receiver.quarantine.refusal import GIVEN_UP, cause_in, names_in, split_detail
+from receiver.records import view_sql
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping

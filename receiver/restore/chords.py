@@ -17,9 +17,9 @@ from receiver.encryption.messages import with_plain_texts
 from receiver.flows import joins
 from receiver.flows.chords import join_id_of
 from receiver.flows.decision import OPEN, State
-from receiver.inbox.access import sql
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.replayed import UNCHECKED
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Collection

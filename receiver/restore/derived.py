@@ -14,13 +14,13 @@ import msgspec
 from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.inbox.access import Rows, if_migrated, sql
-from receiver.inbox.state import CALL_S
 from receiver.outbox import changed, claims
 from receiver.outbox.outcome import State
 from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked, same_arguments
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
+from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.state import CALL_S
 from receiver.restore import chords
 
 if TYPE_CHECKING:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from receiver.inbox import event_sql
-from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.state import CALL_S, pruned_until, removed_until
 from receiver.quarantine.rows import Quarantine
+from receiver.records import event_sql
+from receiver.records.access import Rows, if_migrated
+from receiver.records.state import CALL_S, pruned_until, removed_until
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

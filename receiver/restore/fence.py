@@ -27,9 +27,9 @@ from orbit.mysql.connection.session import SERVER_ID
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
-from receiver.inbox import state
-from receiver.inbox.access import Rows, if_migrated, sql
-from receiver.inbox.state import CALL_S
+from receiver.records import state
+from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.state import CALL_S
 from receiver.restore.memory import Memory, Reading
 from receiver.setup.admission import Refusal
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.protocol.json.values import parse_time
-from receiver.inbox import state
-from receiver.inbox.access import if_migrated
+from receiver.records import state
+from receiver.records.access import if_migrated
 from receiver.restore.deliveries import frozen
 from receiver.restore.excused import read_excuses
 from receiver.setup.binding import unless_older

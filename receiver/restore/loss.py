@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.protocol.http.acknowledged import Checkpoint
-from receiver.inbox import event_sql, state
-from receiver.inbox.access import if_migrated
+from receiver.records import event_sql, state
+from receiver.records.access import if_migrated
 from receiver.restore.deliveries import events_in_orbit, frozen
 from receiver.restore.excused import read_excuses
 from receiver.restore.gone import Gone

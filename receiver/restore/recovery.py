@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.inbox.state import CALL_S
+from receiver.records.state import CALL_S
 from receiver.restore.replay import Selection, replaying
 from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import check_binding

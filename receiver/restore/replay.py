@@ -34,10 +34,10 @@ from orbit.sdk.http.waiting import patiently
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
-from receiver.inbox.state import usable
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull
+from receiver.records.state import usable
 from receiver.restore.deliveries import in_state
 from receiver.restore.derived import compare_derived
 from receiver.restore.excused import read_excuses

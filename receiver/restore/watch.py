@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.inbox import state
+from receiver.records import state
 from receiver.restore.loss import NodeTooOld
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ import msgspec
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
-from receiver.inbox import state
-from receiver.inbox.access import sql
 from receiver.inbox.outcome import InvalidEvent
+from receiver.records import state
+from receiver.records.access import sql
 from receiver.setup import names
 from receiver.setup.binding import HANDLER, identify
 

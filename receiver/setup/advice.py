@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
 from orbit.sdk import HTTPError, TransportError
-from receiver.inbox.schema import metadata
+from receiver.records.schema import metadata
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -20,8 +20,8 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
-from receiver.inbox import state
-from receiver.inbox.access import again, if_migrated
+from receiver.records import state
+from receiver.records.access import again, if_migrated
 from receiver.setup import mode, names
 from receiver.setup.startup import MIGRATE
 

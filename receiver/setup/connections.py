@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
-from receiver.inbox.access import sql
-from receiver.inbox.state import CALL_S
+from receiver.records.access import sql
+from receiver.records.state import CALL_S
 from receiver.settings import CONNECTIONS_VARIABLE, FEWEST_CONNECTIONS
 
 if TYPE_CHECKING:

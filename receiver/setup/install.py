@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.inbox.access import Rows, sql
-from receiver.inbox.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
-from receiver.inbox.state import CALL_S
+from receiver.records.access import Rows, sql
+from receiver.records.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
+from receiver.records.state import CALL_S
 from receiver.setup.migrate import STEPS, define
 
 if TYPE_CHECKING:

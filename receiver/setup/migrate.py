@@ -25,8 +25,8 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
-from receiver.inbox.access import sql
-from receiver.inbox.schema import (
+from receiver.records.access import sql
+from receiver.records.schema import (
     BEAT_SHAPE,
     BODIES_SHAPE,
     CONTROL_SHAPE,

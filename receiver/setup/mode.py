@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from receiver.inbox import state
+from receiver.records import state
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from receiver.inbox import state
-from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.records import state
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

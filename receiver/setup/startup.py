@@ -17,8 +17,8 @@ from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES
-from receiver.inbox.state import CALL_S
+from receiver.records.schema import QUARANTINE_SHAPE, SHAPES
+from receiver.records.state import CALL_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -23,10 +23,10 @@ from receiver.app.exactly_once import CELERY
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests, rows_of_tests
 from receiver.encryption.messages import decrypted
 from receiver.handler.call import Handler
-from receiver.inbox.access import Rows, sql
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import CALL_S, Store
 from receiver.outbox.request import task_in
+from receiver.records.access import Rows, sql
 from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
 

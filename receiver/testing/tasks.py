@@ -29,7 +29,6 @@ from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
 from receiver.flows.checks import Checks
 from receiver.handler.adapters import as_handler
-from receiver.inbox.access import Rows, sql
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED
@@ -37,6 +36,7 @@ from receiver.outbox.request import task_in, valid_time
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
+from receiver.records.access import Rows, sql
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from celery.schedules import schedstate
 
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
-from receiver.celery import writing
 from receiver.celery.beat import entries, lease
 from receiver.celery.beat.connections import may_pass, own_transaction
+from receiver.celery.sending import writing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -10,7 +10,7 @@ import pymysql
 
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
-from receiver.inbox.logins import load_dsn
+from receiver.config.logins import load_dsn
 from receiver.outbox.insert import insert_for
 from receiver.outbox.outages import is_outage
 

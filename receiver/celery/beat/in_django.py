@@ -21,7 +21,7 @@ from receiver.celery.beat.connections import SET_SILENCE
 from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
-from receiver.inbox.beat import MOST_ENTRIES
+from receiver.records.beat import MOST_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

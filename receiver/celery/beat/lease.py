@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from receiver.inbox import state
-from receiver.inbox.access import sql
-from receiver.inbox.beat import LEASE_NAME, Holder, lease_of
+from receiver.records import state
+from receiver.records.access import sql
+from receiver.records.beat import LEASE_NAME, Holder, lease_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.transaction import Transaction
     from receiver.celery.beat.connections import Writer
-    from receiver.inbox.beat import Lease
+    from receiver.records.beat import Lease
 
 _TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (

@@ -11,10 +11,10 @@ from celery.utils.imports import load_extension_class_names, symbol_by_name
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.celery import encrypted
 from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.entries import shown_name
 from receiver.celery.beat.in_table import InTable
+from receiver.celery.messages import encrypted
 from receiver.django.installed import APP, is_running
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
 

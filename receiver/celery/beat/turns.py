@@ -12,11 +12,11 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.celery import preflight
 from receiver.celery.beat import lease, schedulers
 from receiver.celery.beat.process import Child, fork_server
-from receiver.inbox.beat import LEASE_S, read_lease
-from receiver.inbox.schema import receiver_beat, receiver_outbox, receiver_state
+from receiver.celery.worker import preflight
+from receiver.records.beat import LEASE_S, read_lease
+from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -5,16 +5,16 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.celery import revoking
-from receiver.celery.control.refused import check_offered
 from receiver.celery.control.replies import reply_message
-from receiver.celery.messages import received
+from receiver.celery.messages.conversion import received
+from receiver.celery.sending import revoking
+from receiver.celery.sending.refused import check_offered
 
 if TYPE_CHECKING:
     from collections.abc import Generator
     from typing import TypeAlias
 
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
 
     Replies: TypeAlias = Generator[Message | None, None, None]
     """Yields the next reply, or None if there is none yet. Close it to release its connection."""

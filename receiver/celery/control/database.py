@@ -19,10 +19,10 @@ from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control import table
-from receiver.celery.control.refused import NotOffered
+from receiver.celery.sending.refused import NotOffered
+from receiver.config.logins import load_dsn
+from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import alias, django_settings, is_configured
-from receiver.inbox.logins import load_dsn
-from receiver.inbox.names import DSN_VARIABLE
 from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
 from receiver.outbox.rows import RECEIVED_QUEUES
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
     from orbit.mysql.dsn import DSN
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
 
 _WAIT_S: Final = 5
 _NEEDS: Final = {

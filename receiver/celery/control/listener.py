@@ -14,7 +14,7 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from receiver.celery.control import table
-from receiver.inbox.access import again, if_migrated
+from receiver.records.access import again, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

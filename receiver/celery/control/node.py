@@ -14,18 +14,19 @@ from kombu.exceptions import EncodeError
 from kombu.utils import json
 
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import backend, counting, revoking
-from receiver.celery.control import peers
-from receiver.celery.control.refused import check_offered
+from receiver.celery import backend
+from receiver.celery.control import counting, peers
 from receiver.celery.control.replies import reply_message
 from receiver.celery.control.table import text_of
-from receiver.celery.messages import received
+from receiver.celery.messages.conversion import received
+from receiver.celery.sending import revoking
+from receiver.celery.sending.refused import check_offered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from receiver.celery.bootsteps import Consumer
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
+    from receiver.celery.worker.bootsteps import Consumer
 
 
 class Reply(NamedTuple):

@@ -11,7 +11,7 @@ from kombu.utils.encoding import ensure_bytes
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
 
 
 def reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> Message:

@@ -14,13 +14,13 @@ from uuid import uuid4
 
 from kombu.utils import json
 
-from receiver.inbox.access import sql
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from orbit.mysql.statement import Parameter
-    from receiver.celery.messages import Message
+    from receiver.celery.messages.conversion import Message
 
 LIFETIME_S: Final = 60
 """How long a message can be read. Only the database's clock decides that."""

@@ -13,13 +13,13 @@ from orbit.page.share import uninterrupted
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
 from receiver.flows.reading import Flows, Overview
-from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.beat import BeatRows
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
 from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
+from receiver.records.queries import Queries, TooLarge
 from receiver.restore.fence import is_paused
 
 if TYPE_CHECKING:
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.inbox.beat import Lease
-    from receiver.inbox.queries import StoredEvent, Tables
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import Entry
+    from receiver.records.beat import Lease
+    from receiver.records.queries import StoredEvent, Tables
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 2.0

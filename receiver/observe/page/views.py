@@ -29,13 +29,13 @@ from orbit.runtime.monitor import Page, plain
 from orbit.sdk.task_ids import history_of
 from orbit.terminal.shell import option
 from receiver.app.definition import App
-from receiver.inbox.body import body_of
-from receiver.inbox.event_sql import INDEX
-from receiver.inbox.queries import TooLarge
 from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by, with_progress
 from receiver.observe.flows import failed_chords, progress_of
 from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
+from receiver.records.body import body_of
+from receiver.records.event_sql import INDEX
+from receiver.records.queries import TooLarge
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -46,10 +46,10 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryHistory
     from orbit.runtime.monitor import Address, Request
     from orbit.sdk import OrbitClient
-    from receiver.inbox.queries import StoredEvent
     from receiver.observe.monitor import Monitor
     from receiver.observe.node import NodeReader
     from receiver.observe.tally import Periods, Tally
+    from receiver.records.queries import StoredEvent
     from receiver.settings import ConsumeSettings
 
 PAGE: Final = 50

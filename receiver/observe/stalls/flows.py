@@ -25,12 +25,12 @@ from receiver.flows import joins
 from receiver.flows.decision import CHORD, PENDING, Join, State
 from receiver.flows.reading import JOINS, Flow, Flows
 from receiver.flows.results import stored_id
-from receiver.inbox.access import Rows, sql
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.observe.stalls.live import LiveTasks, TooMany
 from receiver.observe.stalls.messages import messages_of
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
+from receiver.records.access import Rows, sql
 from receiver.repair.prune.chords import is_searchable
 
 if TYPE_CHECKING:

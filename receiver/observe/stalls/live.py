@@ -15,15 +15,15 @@ import msgspec
 
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
-from receiver.inbox.access import sql
-from receiver.inbox.event_sql import NOW
 from receiver.observe.find import Told
+from receiver.records.access import sql
+from receiver.records.event_sql import NOW
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 
     from orbit.sdk import OrbitClient
-    from receiver.inbox.access import Rows
+    from receiver.records.access import Rows
 
 _PAGE: Final = 100
 _KEYS: Final = (

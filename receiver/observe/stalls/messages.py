@@ -18,7 +18,7 @@ from receiver.repair.prune.removal import batches
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
-    from receiver.inbox.access import Rows
+    from receiver.records.access import Rows
 
 
 class Message(NamedTuple):

@@ -17,10 +17,6 @@ from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from receiver.django.installed import HANDLER as DJANGO_HANDLER
 from receiver.flows.reading import Flows
-from receiver.inbox import view_sql
-from receiver.inbox.access import Rows
-from receiver.inbox.event_sql import NOW
-from receiver.inbox.queries import Queries
 from receiver.observe.find import Told
 from receiver.observe.tasks.queues import Kind, Queues
 from receiver.observe.tasks.state import Facts, Status, status_for
@@ -28,6 +24,10 @@ from receiver.observe.tasks.unsent import UnsentTasks
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.revocations import Target, target
 from receiver.quarantine.listing import Listing
+from receiver.records import view_sql
+from receiver.records.access import Rows
+from receiver.records.event_sql import NOW
+from receiver.records.queries import Queries
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

@@ -11,11 +11,11 @@ import msgspec
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.revocations import Target
 from receiver.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence

@@ -15,10 +15,10 @@ import msgspec
 
 from receiver.flows.chords import NEVER_S
 from receiver.flows.decision import AFTER, MISSING, PENDING, SUCCEEDED, State
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.outbox import after
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S
+from receiver.records.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

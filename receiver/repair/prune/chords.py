@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
 from receiver.encryption.messages import decrypted
-from receiver.inbox.access import sql
-from receiver.inbox.event_sql import NOW
 from receiver.outbox.outcome import State
+from receiver.records.access import sql
+from receiver.records.event_sql import NOW
 from receiver.repair.prune.removal import batches
 from receiver.repair.prune.sweep import paced
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 
-    from receiver.inbox.access import Rows
+    from receiver.records.access import Rows
 
 T = TypeVar("T")
 

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec import UNSET
 
 from orbit.sdk import TaskState
-from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S, Outbox
+from receiver.records.access import Rows, if_migrated, sql
 from receiver.repair.prune.removal import BATCH, batches
 from receiver.repair.prune.sweep import LONG_AGO, paced
 
@@ -110,7 +110,8 @@ class Leftovers:
     async def date_bodies(self) -> None:
         """Let a message that was written before its task begin to age, once that task is in the outbox.
 
-        Until then, its time is far ahead; see `receiver.celery.large.beforehand`. Call this before rows leave there.
+        Until then, its time is far ahead; see `receiver.celery.messages.large.beforehand`. Call this before rows leave
+        there.
         """
         async for body in self._bodies(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
             if body.in_outbox:

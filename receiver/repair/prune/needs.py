@@ -10,10 +10,10 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.transaction import Transaction
 from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.settings import SettingsError
-from receiver.inbox import event_sql, state
-from receiver.inbox.access import Rows
-from receiver.inbox.retention import RETENTION_VARIABLE
-from receiver.inbox.schema import TASK_OF_EVENT
+from receiver.config.retention import RETENTION_VARIABLE
+from receiver.records import event_sql, state
+from receiver.records.access import Rows
+from receiver.records.schema import TASK_OF_EVENT
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

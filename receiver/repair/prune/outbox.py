@@ -10,9 +10,9 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from receiver.inbox.access import sql
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
+from receiver.records.access import sql
 from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
-    from receiver.inbox.access import Rows
     from receiver.outbox.rows import Entry
+    from receiver.records.access import Rows
 
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
-from receiver.inbox import event_sql, state
-from receiver.inbox.access import Rows, again
-from receiver.inbox.body import Body, body_of, without_result
-from receiver.inbox.queries import SIZES
+from receiver.records import event_sql, state
+from receiver.records.access import Rows, again
+from receiver.records.body import Body, body_of, without_result
+from receiver.records.queries import SIZES
 from receiver.repair import RepairRefused
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.removal import batches

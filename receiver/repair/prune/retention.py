@@ -24,8 +24,8 @@ from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.inbox import event_sql, state
-from receiver.inbox.access import Rows
+from receiver.records import event_sql, state
+from receiver.records.access import Rows
 from receiver.repair import RepairRefused
 from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune.awaited import Awaited
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.inbox.retention import Retention
+    from receiver.config.retention import Retention
     from receiver.repair.prune.sweep import Commit
     from receiver.settings import ConsumeSettings
 

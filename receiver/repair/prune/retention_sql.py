@@ -3,8 +3,8 @@
 
 from typing import Final
 
-from receiver.inbox.access import sql
-from receiver.inbox.schema import TASK_OF_EVENT
+from receiver.records.access import sql
+from receiver.records.schema import TASK_OF_EVENT
 
 OLD_EVENTS: Final = sql(
     f"SELECT accepted_at, event_id, {TASK_OF_EVENT} FROM receiver_inbox FORCE INDEX (by_time)"

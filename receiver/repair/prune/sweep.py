@@ -13,13 +13,13 @@ from msgspec import UNSET
 
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
-from receiver.inbox import state
-from receiver.inbox.access import Rows
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.quarantine.rows import State as EntryState
+from receiver.records import state
+from receiver.records.access import Rows
 from receiver.repair.prune import outbox, tasks
 from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune.awaited import Awaited

@@ -10,11 +10,11 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
-from receiver.inbox import event_sql, view_sql
-from receiver.inbox.access import sql
-from receiver.inbox.schema import TASK_OF_EVENT
 from receiver.outbox import successors
 from receiver.quarantine import rows as quarantine
+from receiver.records import event_sql, view_sql
+from receiver.records.access import sql
+from receiver.records.schema import TASK_OF_EVENT
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
-    from receiver.inbox.access import Rows
+    from receiver.records.access import Rows
 
 _JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 _DESCRIBE: Final = sql(

@@ -22,11 +22,11 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.inbox import event_sql, state
-from receiver.inbox.access import Rows
-from receiver.inbox.body import Body, body_of
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import CALL_S
+from receiver.records import event_sql, state
+from receiver.records.access import Rows
+from receiver.records.body import Body, body_of
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import overtakes
 from receiver.setup.names import names_of

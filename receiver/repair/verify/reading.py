@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
-from receiver.inbox import event_sql, view_sql
-from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.queries import SIZES
 from receiver.inbox.statements import SELECT_MANY, SELECT_SCOPES
 from receiver.quarantine import rows as quarantine
+from receiver.records import event_sql, view_sql
+from receiver.records.access import Rows, if_migrated
+from receiver.records.queries import SIZES
 from receiver.repair.verify.rules import QuarantinedIds, Scope, Stored, View, read_stored
 
 if TYPE_CHECKING:

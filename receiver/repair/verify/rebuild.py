@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
-from receiver.inbox import event_sql, view_sql
+from receiver.records import event_sql, view_sql
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.rules import Problem, Scope, View, contested, judge, repairable
 

@@ -12,8 +12,8 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.protocol.json.values import parse_counter, parse_id
-from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import Outcome
+from receiver.records.body import Body, body_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

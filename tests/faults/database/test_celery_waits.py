@@ -96,7 +96,7 @@ async def test_a_result_that_is_larger_than_a_packet_fails_its_task(alone, own_m
 COUNT_A_MEMBER = """
 from celery.app.task import Context
 from django.db import OperationalError
-from receiver.celery.django_results import let_wait
+from receiver.celery.other_backends.django_results import let_wait
 from receiver.outbox.outages import Waiter, waiting
 
 let_wait(app.backend)

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from receiver import Receiver
-from receiver.inbox.state import note_pruned
+from receiver.records.state import note_pruned
 from receiver.restore import fence, watch
 from receiver.restore.recovery import Recovery
 from tests.faults.database.test_fence import client

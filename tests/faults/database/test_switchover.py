@@ -10,7 +10,7 @@ from orbit.mysql.connection import hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.sandbox import mysql_server
-from receiver.celery import alone
+from receiver.celery.sending import alone
 from receiver.outbox.outages import Waiter, waiting
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually, wait_until

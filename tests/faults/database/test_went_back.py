@@ -14,7 +14,7 @@ from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
 from orbit.server.services.retention import Retention
-from receiver.inbox.state import note_pruned
+from receiver.records.state import note_pruned
 from receiver.restore.loss import LossCheck
 from receiver.setup.install import init
 from tests.support.database.admin import named_rows as sql

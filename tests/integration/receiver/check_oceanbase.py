@@ -18,10 +18,10 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.transaction import Transaction
 from orbit.server.run.startup import check_server_of
 from receiver.handler.call import Handler
-from receiver.inbox import event_sql, view_sql
 from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.schema import ddl
 from receiver.inbox.store import Store
+from receiver.records import event_sql, view_sql
+from receiver.records.schema import ddl
 from receiver.repair.prune.prune import Pruner
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import Run

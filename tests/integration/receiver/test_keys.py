@@ -12,7 +12,7 @@ from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskSt
 from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
-from receiver.inbox.event_sql import KEY_INDEX, KEYED
+from receiver.records.event_sql import KEY_INDEX, KEYED
 from receiver.settings import load_consume
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.observe.page.test_views import Scene
@@ -97,7 +97,7 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         await search(orbit, "ConnectionError at")
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("receiver.inbox.queries.FEW", -1)  # too large to read: first Orbit answers, then the index
+            patch.setattr("receiver.records.queries.FEW", -1)  # too large to read: first Orbit answers, then the index
             await search(inbox)
             await named_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)
             await receiver.sql(INDEX)

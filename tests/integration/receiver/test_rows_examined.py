@@ -15,9 +15,9 @@ from orbit.sdk import OrbitClient, ReplaySource
 from receiver.commands.status import collect
 from receiver.commands.tail import Tail
 from receiver.handler.call import Handler
-from receiver.inbox.queries import Queries
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
+from receiver.records.queries import Queries
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import Run
 from receiver.repair.verify.reading import Reader

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pymysql
 
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.inbox.schema import metadata
+from receiver.records.schema import metadata
 from receiver.setup.install import init
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 

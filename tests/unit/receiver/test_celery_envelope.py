@@ -5,7 +5,7 @@ from celery import Celery
 from celery.app.task import Context
 from kombu.utils import json
 
-from receiver.celery.envelope import with_defaults, without_defaults
+from receiver.celery.messages.envelope import with_defaults, without_defaults
 
 pytestmark = pytest.mark.parametrize(
     "options",

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from receiver.celery import gate as gate_module
-from receiver.celery.gate import CeleryGate
+from receiver.celery.worker import gate as gate_module
+from receiver.celery.worker.gate import CeleryGate
 
 
 def gate_with(limit, *, disabled=False):

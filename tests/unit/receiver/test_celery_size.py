@@ -4,7 +4,7 @@ import pytest
 from celery import Celery
 
 from orbit.sdk import InvalidRequest
-from receiver.celery.messages import submission
+from receiver.celery.messages.conversion import submission
 
 MIB = 1024 * 1024
 app = Celery("size", set_as_current=False)

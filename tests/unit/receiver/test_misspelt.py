@@ -7,7 +7,7 @@ import pytest
 from celery import Celery, Task
 
 from receiver.app.misspelt import find_ignored
-from receiver.celery.misspelt import ignored_in, warn_of_call
+from receiver.celery.sending.misspelt import ignored_in, warn_of_call
 from receiver.setup.spelling import SETTINGS
 from tests.support.checkout import ROOT
 

@@ -15,7 +15,7 @@ from sqlalchemy import text
 
 from orbit.protocol.json.values import new_id
 from receiver.celery import on_failure, on_success
-from receiver.celery.messages import MESSAGE_BYTES
+from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.flows.end import End, result_with
 from receiver.handler.router import NoRoute
 from receiver.testing import apply, make_event

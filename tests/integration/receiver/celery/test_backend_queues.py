@@ -6,7 +6,7 @@ from celery import Celery
 from orbit.protocol.http.due import DueCount, DueTasks
 from orbit.sdk import InvalidConfiguration
 from receiver.celery import app_of
-from receiver.celery.messages import ANNOUNCE, ANY_WORKER, PAYLOAD_VERSION, backend_version_of
+from receiver.celery.messages.conversion import ANNOUNCE, ANY_WORKER, PAYLOAD_VERSION, backend_version_of
 from receiver.observe.waiting import count_waiting
 
 LONGEST = "q" * 58

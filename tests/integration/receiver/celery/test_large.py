@@ -11,7 +11,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver.celery import joining
-from receiver.inbox.retention import Retention
+from receiver.config.retention import Retention
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume

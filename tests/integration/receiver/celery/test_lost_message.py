@@ -4,8 +4,9 @@ from asyncio import to_thread
 
 import pytest
 
-from receiver.celery import app_of, large
-from receiver.celery.messages import announcement
+from receiver.celery import app_of
+from receiver.celery.messages import large
+from receiver.celery.messages.conversion import announcement
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.outbox.keys import DIGEST_LABEL
 from receiver.testing import apply, make_event, run_tasks

@@ -8,7 +8,7 @@ from kombu.exceptions import OperationalError
 
 from orbit.mysql.connection.blocking import connect
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.celery import outages
+from receiver.celery.sending import outages
 from receiver.outbox.alone import commit
 from receiver.outbox.outages import Waiter, waiting
 

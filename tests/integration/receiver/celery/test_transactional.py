@@ -10,7 +10,7 @@ from celery import Celery, Task
 from orbit.sdk import InvalidConfiguration
 from receiver import Router
 from receiver.celery import app_of, joining
-from receiver.celery.transactional import advice
+from receiver.celery.sending.transactional import advice
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import DEADLINE_S

@@ -14,8 +14,8 @@ from celery import Celery, Task, chord
 from kombu import serialization
 from kombu.exceptions import ContentDisallowed
 
-from receiver.celery import values
-from receiver.celery.messages import announcement
+from receiver.celery.messages import values
+from receiver.celery.messages.conversion import announcement
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.outbox.keys import DIGEST_LABEL
 from receiver.testing import run_tasks

@@ -6,8 +6,8 @@ import signal
 import pytest
 
 from receiver.handler.call import Handler
-from receiver.inbox.body import without_result
 from receiver.inbox.store import Store
+from receiver.records.body import without_result
 from receiver.testing import make_event
 from tests.support.processes.waiting import until
 from tests.support.receiver.bench import NAME

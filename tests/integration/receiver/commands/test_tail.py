@@ -11,8 +11,8 @@ import pytest
 
 from receiver.commands import tail
 from receiver.commands.tail import Tail
-from receiver.inbox.event_sql import INDEX
-from receiver.inbox.queries import Queries
+from receiver.records.event_sql import INDEX
+from receiver.records.queries import Queries
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
@@ -21,7 +21,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 if TYPE_CHECKING:
     import pytest
 
-    from receiver.inbox.queries import StoredEvent
+    from receiver.records.queries import StoredEvent
     from tests.support.receiver.bench import Bench
 
 

@@ -4,8 +4,8 @@ import httpx
 import pytest
 
 from receiver.commands.status import collect
-from receiver.inbox.beat import LEASE_S
 from receiver.observe.beat import BeatRows
+from receiver.records.beat import LEASE_S
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.scraped import Scraped

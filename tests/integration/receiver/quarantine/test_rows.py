@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.inbox import view_sql
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull, State
+from receiver.records import view_sql
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id

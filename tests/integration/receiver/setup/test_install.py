@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
-from receiver.inbox.schema import ddl, schema_sql
+from receiver.records.schema import ddl, schema_sql
 from receiver.setup.install import InstallRefused, init
 from tests.support.database import admin
 from tests.support.receiver.bench import Bench

@@ -11,7 +11,7 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
-from receiver.inbox.schema import ddl
+from receiver.records.schema import ddl
 from receiver.setup import migrate as module
 from receiver.setup.install import init
 from receiver.setup.migrate import STEPS, MigrationRefused, Step, migrate

@@ -17,7 +17,7 @@ from kombu.exceptions import OperationalError
 from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import InvalidRequest
-from receiver.celery.announcing import CHORD_INCOMPLETE
+from receiver.celery.running.announcing import CHORD_INCOMPLETE
 from receiver.flows.chords import join_id_of
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations

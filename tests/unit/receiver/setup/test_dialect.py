@@ -1,6 +1,6 @@
 """The receiver's DDL for each kind of server."""
 
-from receiver.inbox.schema import ddl
+from receiver.records.schema import ddl
 from receiver.setup.dialect import ddl_for
 from receiver.setup.migrate import STEPS
 

@@ -28,10 +28,8 @@ from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
 from receiver.handler.mistakes import Mistakes
-from receiver.inbox.event_sql import OLDER, STORED
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Outcome
-from receiver.inbox.queries import Queries, Tables
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
 from receiver.observe.page.facts import EVENTS
@@ -42,6 +40,8 @@ from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine
+from receiver.records.event_sql import OLDER, STORED
+from receiver.records.queries import Queries, Tables
 from receiver.restore.loss import LossCheck
 from receiver.restore.watch import LossWatch
 from receiver.settings import ConsumeSettings

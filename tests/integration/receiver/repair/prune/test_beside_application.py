@@ -6,7 +6,7 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
-from receiver.inbox.retention import Retention
+from receiver.config.retention import Retention
 from receiver.repair.prune.removal import BATCH_BYTES
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence

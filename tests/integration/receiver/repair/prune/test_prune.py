@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.mysql.errors import NotCommitted
-from receiver.inbox import event_sql
 from receiver.inbox.outcome import Applied, EventConflict
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.retry import retry
 from receiver.quarantine.rows import Quarantine
+from receiver.records import event_sql
 from receiver.repair import RepairRefused
 from receiver.repair.prune import prune as module
 from receiver.repair.prune import removal

@@ -11,8 +11,8 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
-from receiver.inbox.access import Rows
-from receiver.inbox.retention import Retention
+from receiver.config.retention import Retention
+from receiver.records.access import Rows
 from receiver.repair import RepairRefused
 from receiver.repair.prune import horizon, removal, retention_sql, sweep
 from receiver.repair.prune.needs import lacks

@@ -1,0 +1,147 @@
+"""Count the due tasks of one of Celery's queues that no worker has begun.
+
+Most of them wait in Orbit, for which a sender has no credentials, so it asks a worker by remote control. If none
+answers, the outbox tells which tasks have no result. Without a worker, none of those is running.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.exceptions import OperationalError
+
+from orbit.runtime.settings import SettingsError
+from receiver.app.queues import version_of
+from receiver.celery.apps import celery_apps
+from receiver.celery.messages.conversion import CARRIER, LARGE, PAYLOAD_VERSION
+from receiver.celery.sending.refused import NotOffered
+from receiver.django.installed import django_settings, is_configured
+from receiver.outbox import alone
+from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
+from receiver.outbox.rows import RECEIVED_QUEUES
+
+if TYPE_CHECKING:
+    from orbit.protocol.http.due import DueTasks
+    from receiver.app.definition import App
+    from receiver.settings import ConsumeSettings
+
+COMMAND: Final = "outbox_count_waiting"
+"""The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
+ANSWER_S: Final = 2.0
+_LOOK_AGAIN_S: Final = 0.1
+_ROWS: Final = 10_000
+"""The count looks at so many rows of each state, as Orbit's does for each kind of task."""
+
+_IS_DUE_IN_QUEUE: Final = (
+    "IF(JSON_VALID(request), CAST(request->>'$.payload.queue' AS BINARY) = UNHEX(%(name_hex)s)"
+    f" AND CAST(request->>'$.payload_version' AS BINARY) = '{PAYLOAD_VERSION}'"
+    " AND IFNULL(CAST(LEFT(request->>'$.not_before', 19) AS DATETIME) <= UTC_TIMESTAMP(), TRUE), FALSE)"
+)
+_BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE queue_id = %(queue_id)s AND state"
+_NOT_RELAYED: Final = (
+    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM {_BY_STATE} = 'waiting'"
+    f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
+    " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
+)
+_NAMES: Final = "SELECT DISTINCT consumer_name FROM receiver_task_views"
+_WITHOUT_RESULT: Final = (
+    "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
+    " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
+    " AND ended.queue_id = IFNULL(receiver_outbox.chosen_queue_id, receiver_outbox.queue_id)),"
+    f" FALSE, {_IS_DUE_IN_QUEUE}) AS counts FROM {_BY_STATE} = 'submitted'"
+    f" ORDER BY due_at DESC LIMIT {_ROWS}) AS newest WHERE counts"
+)
+
+
+class NotCounted(OperationalError, OSError):  # type: ignore[misc]  # - kombu ships no types
+    """The database cannot be asked. Applications catch either class for a broker that is away."""
+
+
+def count(name: str) -> int:
+    """Return the number of waiting tasks in any process. This blocks, and raises NotCounted."""
+    try:
+        told = _ask_worker(name)
+        return _count_without_worker(name) if told is None else told
+    except (OperationalError, SettingsError) as error:
+        raise NotCounted(f"the tasks of the queue {name!r} cannot be counted: {error}") from error
+
+
+def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
+    """Answer `COMMAND`. This blocks, and raises OrbitError, TimeoutError and kombu's OperationalError."""
+    not_relayed = _not_relayed_soon(name, settings.credentials.queue_id)
+    due = asyncio.run(_count_in_orbit(settings))
+    # A call can name a queue that this worker has never heard of.
+    kinds = {(handler, version_of(name), PAYLOAD_VERSION) for handler in (CARRIER, LARGE)}
+    for one, queue_name in app.queues_by_capability().items():
+        if queue_name == name:
+            kinds.add((one.handler, one.handler_version, one.payload_version))
+    in_orbit = sum(one.count for one in due.kinds if (one.handler, one.handler_version, one.payload_version) in kinds)
+    return in_orbit + not_relayed
+
+
+def _not_relayed_soon(name: str, queue_id: str) -> int:
+    """Give the relay a moment for the rows that wait now, because one that is sent and not marked is in both counts.
+
+    Later rows are left out: while tasks keep coming, the outbox always has some of that kind.
+    """
+    begun = time.monotonic()
+    while True:
+        waited_s = time.monotonic() - begun
+        rows = _count_rows(_NOT_RELAYED, name, queue_id, age_us=int(waited_s * 1e6))
+        if not rows or waited_s >= ANSWER_S / 2:
+            return rows
+        time.sleep(_LOOK_AGAIN_S)
+
+
+async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:
+    from orbit.sdk import OrbitClient  # a sender needs no client
+
+    # Other commands wait for this one, and the sender does not wait longer.
+    async with asyncio.timeout(ANSWER_S), OrbitClient(settings.url, settings.credentials) as client:
+        return await client.count_due_tasks()
+
+
+def _ask_worker(name: str) -> int | None:
+    celery = next((one for one in celery_apps() if one.conf.worker_enable_remote_control), None)
+    if celery is None:
+        return None
+    with suppress(NotOffered):  # the table for remote control is missing or hidden
+        for reply in celery.control.broadcast(COMMAND, {"queue": name}, [COMMAND], reply=True, timeout=ANSWER_S):
+            return next((answer.get("ok") for answer in reply.values()), None)
+    return None
+
+
+def _count_without_worker(name: str) -> int:
+    queue_id = _queue_id()
+    names = [one for (one,) in _fetch(_NAMES)] or [""]
+    in_orbit = _count_rows(_WITHOUT_RESULT, name, queue_id, names=names)
+    return in_orbit + _count_rows(_NOT_RELAYED, name, queue_id, age_us=0)
+
+
+def _queue_id() -> str:
+    """Return Orbit's queue. A sender need not name it if only one uses the database."""
+    configured = getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None
+    if (named := queue_for(None, configured)) != NO_QUEUE:
+        return named
+    received = [str(one) for (one,) in _fetch(RECEIVED_QUEUES.sql().decode())]
+    if len(received) > 1:
+        raise SettingsError(QUEUE_VARIABLE, "must be set, because several queues use this database")
+    return received[0] if received else NO_QUEUE
+
+
+def _count_rows(query: str, name: str, queue_id: str, **more: object) -> int:
+    # As hexadecimal digits, no character set of the application's connection can change the name.
+    name_hex = name.encode().hex()
+    return sum(_fetch(query, name_hex=name_hex, queue_id=one, **more)[0][0] for one in {queue_id, NO_QUEUE})
+
+
+def _fetch(query: str, **values: object) -> list[tuple[Any, ...]]:
+    if is_configured():
+        from receiver.django.sending import fetch_alone
+
+        return fetch_alone(query, values, OperationalError)
+    return alone.fetch(query, values, OperationalError)

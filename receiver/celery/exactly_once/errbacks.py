@@ -1,0 +1,122 @@
+"""Send an errback with `exactly_once` as a task, even if Celery would call it inline.
+
+Celery calls an errback of the form `(request, exc, traceback)` as a function, in the failed task's process. It would
+have no transaction there, and every attempt would call it again. So its three arguments are serialized, and restored
+just before its body runs. Waiting tasks have this form, so it may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import Any, Final
+
+from celery import Signature
+from celery.app.task import Context
+from kombu.exceptions import EncodeError
+from kombu.utils import json
+
+from orbit.sdk.errors import InvalidRequest
+from receiver.app.exactly_once import takes_tx, without_tx
+from receiver.celery import failures
+from receiver.celery.apps import celery_apps
+from receiver.celery.messages import values
+from receiver.celery.messages.conversion import is_exactly_once
+from receiver.celery.tracer.stand_in import StandIn
+
+_EXCEPTION: Final = "errback_exception"
+"""The header that has the exception. Among the arguments, its message stands in for it."""
+_ARGUMENTS: Final = ("args", "kwargs")
+_CANVAS: Final = ("chain", "chord", "callbacks", "errbacks", "options")
+"""These fields of a request have further tasks, with arguments of any size."""
+
+
+def intercept(backend: Any) -> None:
+    """Make an instance of any result backend send such errbacks. Celery has no public hook for that."""
+    if "_call_task_errbacks" not in vars(backend):
+        backend._call_task_errbacks = partial(_call, backend.app, backend._call_task_errbacks)  # noqa: SLF001
+
+
+def _call(celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None) -> None:
+    """Celery still decides which errbacks are inline. Those with the option only do something else when called."""
+    errbacks = [celery.signature(errback) for errback in request.errbacks]
+    has_option = [is_exactly_once(celery.tasks.get(errback.task)) for errback in errbacks]
+    is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
+    if not any(has_option) or is_eager or celery not in celery_apps():
+        original(request, error, traceback)
+        return
+    inline: list[Any] = []
+    changed = copy(request)
+    changed.errbacks = [
+        _deferred(errback, inline) if is_once else errback
+        for errback, is_once in zip(errbacks, has_option, strict=True)
+    ]
+    original(changed, error, traceback)
+    for errback in inline:  # only now, because Celery would swallow an error
+        _send(errback, request, error, traceback)
+
+
+class _Errback(StandIn):
+    __slots__ = ()
+
+    @property
+    def __header__(self) -> object:
+        """Celery counts the parameters of this function to tell the two forms apart. `tx` must not count."""
+        header = self._get_current_object().__header__
+        return header if isinstance(header, partial) or not takes_tx(header) else without_tx(header)
+
+
+def _deferred(errback: Any, called: list[Any]) -> Any:
+    """Return a signature that is sent as usual, but only adds the errback to a list if it is called."""
+    stand_in = _Errback(errback.type, lambda *_, **__: called.append(errback))
+    return Signature(
+        stand_in, errback.args, errback.kwargs, errback.options, immutable=errback.immutable, app=errback.app
+    )
+
+
+def _send(errback: Any, request: Any, error: Exception, traceback: str | None) -> None:
+    family = {"parent_id": request.id, "root_id": request.root_id or request.id}
+    send = partial(errback.apply_async, transactional=True, ignore_result=True, **family)
+    if errback.immutable:
+        send()
+        return
+
+    def send_with(fields: Mapping[str, object], attributes: Mapping[str, object], **options: object) -> None:
+        exception = {"exception": failures.short_form_of(error), "attributes": attributes}
+        headers = {**(errback.options.get("headers") or {}), _EXCEPTION: json.dumps(exception)}
+        arguments = (fields, failures.shortened(str(error)), failures.short_traceback(traceback))
+        # The failed task may hide its arguments from logs and pages, so they do not appear here either.
+        send(arguments, headers=headers, argsrepr=repr((request.id, type(error).__name__)), **options)
+
+    fields = _serializable({name: value for name, value in vars(request).items() if name not in _CANVAS + _ARGUMENTS})
+    whole = fields | {name: getattr(request, name) for name in _ARGUMENTS}
+    serializers = [values.serializer_of(errback.app, errback), "pickle"]
+    for serializer in values.accepted(serializers, errback.app.conf.accept_content):
+        with suppress(EncodeError, InvalidRequest):
+            send_with(whole, _serializable(vars(error)), serializer=serializer)
+            return
+    # With exactly_once, a message is smaller than that of the failed task may be. The errback must run all the same.
+    send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
+
+
+def _serializable(attributes: Mapping[str, object]) -> dict[str, object]:
+    """Return the public attributes that JSON can carry."""
+    kept = {}
+    for name, value in attributes.items():
+        if not name.startswith("_"):
+            with suppress(TypeError, ValueError, RecursionError):
+                kept[name] = json.loads(json.dumps(value))
+    return kept
+
+
+def arguments_for(task: Any, request: Mapping[str, Any], args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the arguments for a task's function. Unless it is such an errback, they are unchanged."""
+    if (header := request.get(_EXCEPTION)) is None:
+        return args
+    described = json.loads(header)
+    error = task.backend.exception_to_python(described["exception"])
+    vars(error).update(described["attributes"])
+    fields, _, *others = args
+    return (Context(fields), error, *others)

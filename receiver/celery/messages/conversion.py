@@ -1,0 +1,277 @@
+"""A message of Celery as a task of Orbit, and back. No I/O. Waiting tasks have this form, so it may only grow."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from base64 import b64decode
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from celery.app.routes import MapRoute, Router
+from celery.exceptions import QueueNotFound
+from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.message import Message as Received
+from kombu.serialization import prepare_accept_content
+from kombu.utils import json
+from msgspec import Raw
+
+from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
+from orbit.sdk.errors import InvalidRequest
+from receiver.app import exactly_once
+from receiver.app.queues import version_of
+from receiver.celery.messages import encrypted, envelope, steps, values
+from receiver.encryption.cipher import digests_of
+from receiver.encryption.messages import ciphertext_in, decrypted
+from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
+from receiver.outbox.request import Options
+
+Message: TypeAlias = dict[str, Any]
+
+PAYLOAD_VERSION: Final = exactly_once.CELERY
+CARRIER: Final = "celery.other-queue"
+"""The name of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
+task, which would not be enough for each task in each queue."""
+ANNOUNCE: Final = "celery.announce"
+"""The task that tells Celery of an end which its tracer has not seen."""
+LARGE: Final = "celery.large"
+"""The name of all calls whose message is in `receiver_bodies`."""
+LARGE_ANNOUNCE: Final = "celery.announce-large"
+"""The name of an announcement whose message is there."""
+STORED: Final = "stored"
+"""The member by which a payload refers to such a message."""
+
+ANY_WORKER: Final = "end"
+"""The version of `ANNOUNCE` for what a worker of any queue can do, if it has our result backend."""
+
+MAPS: Final = ("celery.map", "celery.starmap")
+"""Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
+
+MESSAGE_BYTES: Final = 16 * 1024 * 1024
+_FREE_HEADER_BYTES: Final = 64 * 1024
+"""So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
+_ATTEMPTS: Final = 10
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
+
+
+class Submission(NamedTuple):
+    """The arguments of `row_of`."""
+
+    handler: str
+    payload: Raw
+    key: str
+    options: Options
+
+
+def queue_of(celery: Any, name: str) -> str:
+    """Return the queue that a task has by its option or its route. A router function is not asked without a call."""
+    routes = [one for one in celery.amqp.routes if isinstance(one, MapRoute)]
+    own = getattr(celery.tasks.get(name), "queue", None)
+    with suppress(QueueNotFound):
+        router = Router(routes, celery.amqp.queues, app=celery)
+        route = router.route({"queue": own} if own else {}, name)
+        return str(route["queue"].name)
+    return str(celery.conf.task_default_queue)
+
+
+def is_exactly_once(task: Any) -> bool:
+    """Whether the task's body runs as its result function."""
+    return bool(getattr(task, "exactly_once", False))
+
+
+def body_in(celery: Any, message: Message) -> Any:
+    """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
+    task = celery.tasks.get(_called(message))
+    return task if is_exactly_once(task) else None
+
+
+def is_ordinary(celery: Any, message: Message) -> bool:
+    """Whether the task that a message calls is known, and is not `exactly_once`."""
+    return _called(message) in celery.tasks and body_in(celery, message) is None
+
+
+def _called(message: Message) -> str:
+    name = message["headers"]["task"]
+    if name in MAPS:
+        return str(_own_payload(message)[1].get("task", {}).get("task"))
+    return str(name)
+
+
+def stored_in(payload: bytes) -> Message:
+    """Return the message that is a task's payload. Of an encrypted one, only the outline can be read."""
+    message: Message = json.loads(payload)
+    return message
+
+
+def message_in(payload: bytes) -> Message:
+    """Like `stored_in`, but decrypt the message. Raises what `decrypt` raises."""
+    return decrypted(stored_in(payload), json.loads)
+
+
+def submission(celery: Any, message: Message) -> Submission:
+    """Return the task for a message. Raises InvalidRequest, and InvalidConfiguration if it lacks a key."""
+    headers, queue = message["headers"], message["queue"]
+    _check_size(message)
+    carried = partial(_carried, celery, message)
+    if encrypted.is_needed(celery, headers["task"], message["properties"].get(ENCRYPTED), carried):
+        message = message | {ENCRYPTED: True}
+    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
+        headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
+    task = celery.tasks.get(headers["task"])
+    # Without a definition, nothing says that a second attempt is safe.
+    again = any(getattr(task, one, False) for one in ("acks_late", "retry_on_worker_lost"))
+    options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
+    if eta := headers.get("eta"):
+        options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
+    has_body = body_in(celery, message) is not None
+    if has_body:
+        options |= exactly_once.OPTIONS
+    running = steps.RUNNING.get()
+    if running:
+        message = message | running.inheritance_for(headers)
+    step_key = running.key_of(step_id_of(message), queue) if running else None
+    key = step_key or key_for(name_of(headers["task"]))
+    shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
+    made = _task(shared_name, envelope.without_defaults(message), options, key)
+    if has_body:
+        exactly_once.check_fits(made.handler, body_mark(message, commits_end=_has_backend(celery)), made.payload)
+    return made
+
+
+def body_mark(message: Message, *, commits_end: bool) -> str:
+    """Return the versions with which a worker hands a message back for its `exactly_once` body."""
+    if commits_end:
+        return exactly_once.CELERY_WITH_END
+    return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
+
+
+def _carried(celery: Any, message: Message) -> object:
+    """Return the arguments and further steps of a message, unless no encrypted signature can be among them."""
+    is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
+    if is_text and '"options"' not in message["body"]:
+        return None
+    has_option = is_text and f'"{ENCRYPTED}"' in message["body"]
+    return _own_payload(message) if has_option or encrypted.is_in_use(celery) else None
+
+
+def _has_backend(celery: Any) -> bool:
+    """A sender only needs this for the length of a mark, so the name is enough."""
+    return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
+
+
+def _check_size(message: Message) -> None:
+    body = len(message["body"])
+    if message["properties"]["body_encoding"] == "base64":
+        body = body * 3 // 4
+    rest = len(json.dumps([message["headers"], message["properties"]]))
+    if body + max(rest - _FREE_HEADER_BYTES, 0) > MESSAGE_BYTES:
+        raise InvalidRequest(
+            f"message of {message['headers']['task']}: has {body} bytes in its body and {rest} in its headers and"
+            f" properties, but at most {MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
+        )
+
+
+def step_id_of(message: Message) -> str:
+    """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
+    headers = message["headers"]
+    if headers["task"] == steps.UNLOCK and not headers.get("retries"):
+        return next(steps.ids_in(_own_payload(message)[0]), headers["id"])
+    return str(headers["id"])
+
+
+def announcement(message: Message, **end: object) -> Submission:
+    """Return the task that tells Celery how the task of a message has ended."""
+    return _announcement(message, end, key_for(ANNOUNCE))
+
+
+def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
+    """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
+    return _announcement(stored_in(payload), end, derived_key(f"discard of {event_id}"))
+
+
+def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
+    """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
+    name = LARGE_ANNOUNCE if STORED in message else ANNOUNCE
+    return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
+
+
+def backend_version_of(queue: str) -> str:
+    """Return the version of `ANNOUNCE` that only those workers of a queue ask for which have our result backend."""
+    version = version_of(queue)
+    return ANY_WORKER + (version.removeprefix("queue") if version.startswith("queue") else "-default")
+
+
+def for_backend(made: Submission, queue: str) -> Submission:
+    """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
+    return _with_version(made, backend_version_of(queue))
+
+
+def for_any_worker(about: Message, end: Mapping[str, object], key: str) -> Submission:
+    """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
+    return _with_version(_announcement(about | {"queue": ANY_WORKER}, end, key), ANY_WORKER)
+
+
+def _with_version(made: Submission, version: str) -> Submission:
+    key_id = key_id_in(made.options["version"])
+    return made._replace(options=made.options | {"version": version_with(key_id, version)})
+
+
+def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
+    """Return a message as a consumer gets it. Its `payload` raises an error unless its content type is accepted."""
+    properties = message["properties"]
+    return Received(
+        b64decode(message["body"]) if properties["body_encoding"] == "base64" else message["body"],
+        content_type=message["content-type"],
+        content_encoding=message["content-encoding"],
+        headers=message["headers"],
+        properties=properties,
+        delivery_info=properties["delivery_info"] | {"redelivered": redelivered},
+        accept=prepare_accept_content(accept),
+    )
+
+
+def _task(shared_name: str | None, message: Message, options: Options, key: str) -> Submission:
+    """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
+    name = name_of(message["headers"]["task"])
+    labels = {"id": str(message["headers"]["id"])[:128]}
+    common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
+    if shared_name:
+        labels[TASK_LABEL] = name
+    if isinstance(key, DerivedKey):
+        lasting = _lasting_part(message).encode()
+        is_secret = message.get(ENCRYPTED) is True
+        labels[DIGEST_LABEL] = digests_of(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
+    stored = encrypted.stored(message)
+    version = version_of(message["queue"]) if shared_name else "v1"
+    common["version"] = version_with(encrypted.key_id_for(stored), version)
+    payload = Raw(json.dumps(stored, separators=(",", ":")).encode())
+    return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
+
+
+def _lasting_part(message: Message) -> str:
+    """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
+    end = message.get("end")
+    if message["headers"]["task"] == steps.UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
+        return ""  # what waits for a chord only has ids, and an error only says that the task is given up
+    if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
+        end = {name: one for name, one in end.items() if name != values.EXACT}
+        # A key names the task, whose message a restore may have removed since. An outline has no arguments.
+        if "key" in end or ciphertext_in(message):
+            return _ADDRESS.sub(">", ascii(end))
+    arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
+    return _ADDRESS.sub(">", ascii((arguments, end)))
+
+
+def _own_payload(message: Message) -> Any:
+    """Return the arguments, keyword arguments and further steps of a message that is trusted, whatever its type."""
+    return received(message, [message["content-type"]]).payload
+
+
+def _priority(celery: Any, properties: Mapping[str, Any]) -> int:
+    """An application that was written for Redis means 0 as the highest priority, and one for RabbitMQ as the lowest."""
+    priority = max(0, min(9, int(properties.get("priority") or 0)))
+    was_redis = re.match(r"\W*(redis|sentinel|valkey)", str(celery.conf.broker_write_url))
+    return 9 - priority if was_redis else priority

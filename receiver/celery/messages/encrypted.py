@@ -1,0 +1,191 @@
+"""Which of Celery's messages are encrypted, and how they are stored.
+
+A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. In
+memory, it is whole, and has `"encrypted": true`. What is stored is its *outline*, which has the names, the ids and the
+times, and has the ciphertext of the whole message in that member. An `end` is encrypted by itself, so that a failure
+can be announced without the key of its message. Waiting tasks have this form, so it may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.utils import json
+
+from orbit.protocol.encrypted import ENCRYPTED
+from receiver.celery.messages import envelope, first_sent
+from receiver.encryption.cipher import encrypt, key_id_of
+from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
+from receiver.encryption.messages import ciphertext_in
+from receiver.handler.current import CURRENT
+from receiver.handler.secrecy import SECRECY, Secrecy, within
+
+if TYPE_CHECKING:
+    from receiver.celery.messages.conversion import Message
+
+KEY_ID: Final = "key_id"
+"""The member with which the reference to a large message names the key of that message."""
+
+_READABLE_MEMBERS: Final = ("queue", first_sent.KEY, first_sent.TIME)
+_READABLE_OF_END: Final = ("state", "code", "chord")
+_READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
+"""An application can build the name in `shadow` from the arguments."""
+
+_ENTRY: Final = "periodic_task_name"
+"""django-celery-beat names a run's entry in this header, and its older releases in this property."""
+
+_RUN: Final[ContextVar[Secrecy | None]] = ContextVar("receiver_celery_encrypted", default=None)
+_RUNS_OF_PROCESS: Final[set[Secrecy]] = set()
+
+
+@contextmanager
+def running(message: Message) -> Iterator[None]:
+    """While an encrypted message runs, encrypt all that it stores and sends."""
+    # An `exactly_once` body shares the state of its call, whose hooks run after this block.
+    of_call = SECRECY.get() if CURRENT.get() is not None else None
+    run = of_call or Secrecy()
+    run.is_encrypted |= ENCRYPTED in message
+    token = _RUN.set(run)
+    _RUNS_OF_PROCESS.add(run)
+    try:
+        with within(run):
+            yield
+    finally:
+        _RUNS_OF_PROCESS.discard(run)
+        _RUN.reset(token)
+
+
+def is_running() -> bool:
+    """Whether an encrypted task runs here, or a result function or a hook on its behalf.
+
+    A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
+    """
+    if (run := SECRECY.get()) is not None:
+        return run.is_encrypted
+    return CURRENT.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
+
+
+def note_decrypted() -> None:
+    """Treat the running task as encrypted, because it has read an encrypted value, as the task of a chord does."""
+    if (run := SECRECY.get()) is not None:
+        run.is_encrypted = True
+
+
+def is_state_encrypted() -> bool:
+    """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
+    return is_running() or (_RUN.get() is None and encrypts_all())
+
+
+def as_defined(celery: Any, message: Message) -> Message:
+    """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
+    name = message["headers"]["task"]
+    is_meant = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
+    return message | {ENCRYPTED: True} if is_meant and configured_keys() else message
+
+
+def as_scheduled(celery: Any, message: Message) -> Message:
+    """Mark a new message if its entry in `beat_schedule` has the option. django-celery-beat has no column for it."""
+    name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
+    entry = (celery.conf.beat_schedule or {}).get(name) if isinstance(name, str) else None
+    return message | {ENCRYPTED: True} if _is_encrypted_entry(entry) else message
+
+
+def _is_encrypted_entry(entry: object) -> bool:
+    return isinstance(entry, Mapping) and (entry.get("options") or {}).get(ENCRYPTED) is True
+
+
+def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
+    """Whether a new message for a task is encrypted. `carried` returns its signatures. Raises InvalidConfiguration.
+
+    The option of the call overrides that of the task, which overrides the setting for all tasks.
+    """
+    if is_running() or _has_option(celery, name, of_call):
+        return True
+    return any(_has_option(celery, *call) for call in _calls_in(carried()))
+
+
+def has_tasks(celery: Any) -> bool:
+    """Whether an application defines an encrypted task. Raises InvalidConfiguration."""
+    return encrypts_all() or any(option_of(task) is True for task in celery.tasks.values())
+
+
+def has_entries(celery: Any) -> bool:
+    """Whether an entry of `beat_schedule` has the option."""
+    return any(map(_is_encrypted_entry, celery.conf.beat_schedule.values()))
+
+
+def is_in_use(celery: Any) -> bool:
+    """Whether an application has anything to do with encryption. Raises InvalidConfiguration."""
+    return has_tasks(celery) or bool(configured_keys())
+
+
+def option_of(task: object) -> object:
+    """Return a task's attribute `encrypted`, or None if it has none that can be read."""
+    try:
+        return getattr(task, ENCRYPTED, None)
+    except Exception:  # noqa: BLE001 - the application's own property may only work while its task runs
+        return None
+
+
+def _has_option(celery: Any, name: str, of_call: object) -> bool:
+    given = (of_call, option_of(celery.tasks.get(name)))
+    return is_wanted(name, next(filter(_is_meant_for_us, given), None))
+
+
+def _is_meant_for_us(value: object) -> bool:
+    """Celery lets tasks and calls have any option, so an application may have used the name before we took it.
+
+    Once it has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
+    """
+    if value is None or callable(value):
+        return False
+    return isinstance(value, bool) or bool(configured_keys())
+
+
+def _calls_in(value: object) -> Iterator[tuple[str, object]]:
+    """Yield the task and the option of each signature in a value. With pickle, a value can contain itself."""
+    unread, seen = [value], set()
+    while unread:
+        one = unread.pop()
+        if not isinstance(one, dict | list | tuple) or id(one) in seen:
+            continue
+        seen.add(id(one))
+        if not isinstance(one, dict):
+            unread.extend(one)
+            continue
+        if isinstance(name := one.get("task"), str) and isinstance(options := one.get("options"), dict):
+            yield name, options.get(ENCRYPTED)
+        unread.extend(one.values())
+
+
+def stored(message: Message) -> Message:
+    """Return a message as it is stored. Raises InvalidConfiguration."""
+    if message.get(ENCRYPTED) is not True:
+        return message
+    headers = {name: message["headers"][name] for name in _READABLE_HEADERS if name in message["headers"]}
+    whole = {name: value for name, value in message.items() if name != "end"}
+    outline: Message = {name: message[name] for name in _READABLE_MEMBERS if name in message}
+    outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
+    if not envelope.may_have_steps(message):
+        outline[envelope.NO_STEPS] = True
+    if "end" in message:
+        outline["end"] = stored_end(message["end"])
+    return outline
+
+
+def stored_end(end: Mapping[str, object]) -> dict[str, object]:
+    """Return the `end` of an announcement in its encrypted form. Raises InvalidConfiguration."""
+    return {name: end[name] for name in _READABLE_OF_END if name in end} | {ENCRYPTED: _ciphertext_of(end)}
+
+
+def key_id_for(stored_message: Message) -> str | None:
+    """Return the id of the key that a worker needs for a stored message, or None if it is plain."""
+    ciphertext = ciphertext_in(stored_message) or ciphertext_in(stored_message.get("end"))
+    return stored_message.get(KEY_ID) if ciphertext is None else key_id_of(ciphertext)
+
+
+def _ciphertext_of(part: Mapping[str, object]) -> str:
+    return encrypt(json.dumps(part, separators=(",", ":")).encode())

@@ -1,0 +1,74 @@
+"""Store a message without the members that only say that a feature is not used. No I/O.
+
+The binary log has about ten copies of each payload. A worker of 0.5.0 fills nothing in, so a member is only left out if
+`task.request` has the same value without it. That is not true of `stamps`, `timelimit`, `ignore_result` and the
+properties. Waiting tasks rely on these defaults, so they may never change.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from receiver.celery.messages.conversion import Message
+
+_DEFAULT_HEADERS: Final = {
+    "eta": None,
+    "expires": None,
+    "group": None,
+    "group_index": None,
+    "parent_id": None,
+    "replaced_task_nesting": 0,
+    "retries": 0,
+    "shadow": None,
+    "stamped_headers": None,
+}
+
+DESCRIBING_HEADERS: Final = (
+    "task",
+    "id",
+    "shadow",
+    "retries",
+    "eta",
+    "expires",
+    "stamps",
+    "stamped_headers",
+    "root_id",
+    "parent_id",
+    "group",
+    "ignore_result",
+)
+"""What pages and workers read of a message that is stored elsewhere, or is encrypted."""
+NO_STEPS: Final = "no_steps"
+"""The member by which an encrypted message says that nothing follows it."""
+
+# A body is the list of the arguments, the keyword arguments and the further steps. These are two ways for it to end.
+_NULL_STEPS: Final = ', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
+_EMPTY_STEPS: Final = ", {}]"
+
+
+def without_defaults(message: Message) -> Message:
+    """Return a message as it is stored."""
+    headers = {
+        name: value
+        for name, value in message["headers"].items()
+        if name not in _DEFAULT_HEADERS or value != _DEFAULT_HEADERS[name]
+    }
+    return _replace_steps(message, _NULL_STEPS, _EMPTY_STEPS) | {"headers": headers}
+
+
+def with_defaults(message: Message) -> Message:
+    """Return a stored message as Celery has sent it, with a copy of its headers."""
+    return _replace_steps(message, _EMPTY_STEPS, _NULL_STEPS) | {"headers": _DEFAULT_HEADERS | message["headers"]}
+
+
+def may_have_steps(message: Message) -> bool:
+    """Whether a chain, a link or a chord can follow a stored message. Only one in JSON can tell that none does."""
+    return not (NO_STEPS in message or str(message.get("body")).endswith(_EMPTY_STEPS))
+
+
+def _replace_steps(message: Message, old: str, new: str) -> Message:
+    """Change only the end of the text, so that no argument is decoded and encoded again."""
+    if message["content-type"] == "application/json" and message["body"].endswith(old):
+        return message | {"body": message["body"].removesuffix(old) + new}
+    return message

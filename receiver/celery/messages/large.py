@@ -1,0 +1,115 @@
+"""A message that is too large for a payload, as rows of `receiver_bodies` and a reference to them. No I/O.
+
+A reference looks like a message without a body, so a page can show its name and its id. Its task has a handler that no
+worker of 0.5.0 asks for. Waiting tasks have this form, so it may only grow.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.utils import json
+from msgspec import Raw
+
+from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.encrypted import version_with
+from orbit.protocol.limits import KIB, Limits
+from receiver.app.queues import version_of
+from receiver.celery.messages import encrypted, envelope, first_sent
+from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, STORED, Submission, stored_in
+from receiver.flows.results import UNUSED_PIECES_S
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.celery.messages.conversion import Message
+    from receiver.outbox.insert import Write
+    from receiver.outbox.request import Options
+
+MISSING: Final = "MESSAGE_MISSING"
+"""The code of a task whose rows are gone or damaged."""
+
+_PAYLOAD_BYTES: Final = Limits().payload_bytes
+_PART_BYTES: Final = 256 * KIB
+"""Even if every character is escaped, a part's INSERT is shorter than that of the largest payload."""
+_INSERT: Final = (
+    "INSERT INTO receiver_bodies (sha256, part, operation_key, queue_id, content, written_at)"
+    " VALUES (%(sha256)s, %(part)s, %(operation_key)s, %(queue_id)s, %(content)s,"
+    " ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(ahead_s)s SECOND))"
+    " AS new ON DUPLICATE KEY UPDATE written_at = new.written_at"
+)
+
+_SHORTENED_HEADERS: Final = ("argsrepr", "kwargsrepr")
+_SHORTENED_LENGTH: Final = 1024
+
+
+def is_large(task: Submission) -> bool:
+    """Whether Orbit would refuse the task's payload for its size."""
+    return len(task.payload) > _PAYLOAD_BYTES
+
+
+def digest_of(key: str, text: bytes) -> str:
+    """Return the name of a stored message. It covers the key, so no two tasks share rows, and each can go alone."""
+    return hashlib.sha256(key.encode() + b"\n" + text).hexdigest()
+
+
+def by_reference(task: Submission) -> Submission:
+    """Return the task that Orbit gets instead of a large one."""
+    text = bytes(task.payload)
+    message = stored_in(text)
+    headers = message["headers"]
+    # An application's own headers can have any size, so a reference has only these.
+    kept = {name: headers[name] for name in envelope.DESCRIBING_HEADERS if name in headers}
+    shortened = {name: headers[name][:_SHORTENED_LENGTH] for name in _SHORTENED_HEADERS if name in headers}
+    reference = {
+        "headers": kept | shortened,
+        "queue": message["queue"],
+        STORED: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
+    }
+    reference |= {name: message[name] for name in (first_sent.KEY, first_sent.TIME) if name in message}
+    if "end" in message:
+        reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
+    labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
+    if (key_id := encrypted.key_id_for(message)) is not None:
+        reference[encrypted.KEY_ID] = key_id
+    is_shared = task.handler in {ANNOUNCE, CARRIER}
+    version = task.options["version"] if is_shared else version_with(key_id, version_of(message["queue"]))
+    changed: Options = {"labels": labels, "version": version}
+    handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
+    return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
+
+
+def inserts_of(task: Submission, queue_id: str) -> list[Write]:
+    """Return the statements that store the message of a large task."""
+    text = bytes(task.payload)
+    common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
+    # kombu's JSON is ASCII, so it can be cut anywhere, and no character set of a connection changes it.
+    parts = (text[start : start + _PART_BYTES].decode("ascii") for start in range(0, len(text), _PART_BYTES))
+    return [(_INSERT, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
+
+
+def beforehand(writes: list[Write]) -> list[Write]:
+    """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
+    return [(text, {**values, "ahead_s": UNUSED_PIECES_S} if text is _INSERT else values) for text, values in writes]
+
+
+def without_arguments(reference: Mapping[str, Any]) -> Message:
+    """Return a message by which Celery can still be told of a failure when the stored one is missing. Never run it."""
+    end = reference["end"]
+    if end["state"] == "SUCCEEDED":  # its value was in the rows
+        end = {"state": "FAILED", "code": MISSING}
+    return without_body(reference) | {"end": end}
+
+
+def without_body(about: Mapping[str, Any]) -> Message:
+    """Return a message that has only these headers and this queue. Never run it."""
+    return {
+        "headers": about["headers"],
+        "queue": about["queue"],
+        # kombu does not decode a binary body without a content type, so `accept_content` need not have JSON.
+        "body": [[], {}, {}],
+        "content-type": None,
+        "content-encoding": "binary",
+        "properties": {"body_encoding": None, "delivery_info": {}},
+    }

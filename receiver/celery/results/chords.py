@@ -1,0 +1,223 @@
+"""A chord as a join, and the task that is blocked until its members have ended.
+
+That task reads their values and sends the callback, or fails it, with Celery's own code. It is no part of the
+transaction that counts the last member, because errbacks and signals are the application's code, and the values can be
+large. Its key follows from the chord, and not from that member. Waiting tasks have its form, so that may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import signature, states
+from celery.exceptions import BackendError, ChordError
+from celery.result import ResultSet
+from celery.utils.log import get_logger
+from kombu.exceptions import DecodeError, OperationalError
+
+from orbit.protocol.encrypted import ENCRYPTED
+from orbit.sdk.runner.handlers import WorkerFailure
+from receiver.celery import failures
+from receiver.celery.messages import encrypted, first_sent, steps, values
+from receiver.celery.messages.conversion import ANNOUNCE, MESSAGE_BYTES, for_any_worker
+from receiver.celery.results import unlock
+from receiver.celery.results.members import fail_unreached, last_tasks_of
+from receiver.celery.sending import alone, writing
+from receiver.celery.sending.transactional import is_transactional
+from receiver.flows import chords, results
+from receiver.flows.decision import FAILED, SUCCEEDED
+from receiver.flows.results import stored_id
+from receiver.outbox.keys import key_for
+
+if TYPE_CHECKING:
+    from receiver.celery.backend import Backend
+    from receiver.celery.messages.conversion import Message
+    from receiver.celery.sending.collecting import Collector
+
+JOINED: Final = "JOINED"
+"""The `state` in the `end` of a chord's task."""
+CALLBACK_NOT_SENT: Final = "CALLBACK_NOT_SENT"
+"""The code of a chord's task that cannot send the callback, although all members have succeeded."""
+
+_PAGE: Final = 1000
+
+_celerys_log: Final = get_logger("celery.backends.base")
+"""Where the backends of Celery itself report the failure of a chord. It has no events of ours."""
+
+
+def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
+    """Write a chord's join and its blocked task, with the transaction that the callback would have.
+
+    Return the function that writes its size in the same way. Raises what `writing.write` raises.
+    """
+    chord, running = stored_id(group_id), steps.RUNNING.get()
+    callback_id = next(steps.ids_in(callback), group_id)
+    step_id = group_id if running and group_id in running.foretold else callback_id
+    headers = {"task": callback.name, "id": step_id, steps.NESTING: callback.options.get(steps.NESTING)}
+    joins = is_transactional(celery, callback.name, callback.options.get("transactional"))
+    key = (running.key_of(step_id, ANNOUNCE) if running else None) or key_for(ANNOUNCE)
+    end = {
+        "state": JOINED,
+        "chord": chord,
+        "key": key,
+        "callback": values.form_of(callback, values.serializer_of(celery, callback)),
+        # Celery wraps a generator in a subclass of list, which must not be used up here. As with Redis, the groups
+        # among its members then lose their shape.
+        "shape": _shape_of(members) if type(members) is list else None,
+        "request": unlock.request_for(celery, group_id, callback),
+    }
+    about = {"headers": {"task": _first_name(callback), "id": callback_id}, **first_sent.members_for(headers, step_id)}
+    if encrypted.is_needed(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
+        about[ENCRYPTED] = True
+    task = for_any_worker(about, end, key)
+    row, parts = writing.rows_of(task)
+    if (collector := writing.collector_for(headers, joins=joins)) is not None:
+        collector.add(task, (row, parts), headers, chord=chord)
+        return partial(collector.set_size, chord)
+    writing.write_row(chords.blocked(row), [*parts, chords.begin(chord, row)], joins=joins)
+    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], joins=joins)
+
+
+def _first_name(callback: Mapping[str, Any]) -> str:
+    """Return the name by which people know a callback. That of a chain or a group would tell them nothing."""
+    inner = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
+    return (
+        _first_name(inner[0]) if inner is not None and type(inner) in {list, tuple} and inner else str(callback["task"])
+    )
+
+
+def _shape_of(members: Sequence[Any]) -> list[Any] | None:
+    """Return the members' ids, with a list for each group among them, or None if there is no such group."""
+
+    def nested(one: Any) -> Any:
+        return [nested(inner) for inner in one.results] if isinstance(one, ResultSet) else stored_id(one.id)
+
+    return [nested(one) for one in members] if any(isinstance(one, ResultSet) for one in members) else None
+
+
+def add_member(celery: Any, group_id: str, task_id: str) -> None:
+    """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
+    chord = stored_id(group_id)
+    runs = alone.fetch(chords.RUN, {"join_id": chords.join_id_of(chord)})
+    added = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
+    writing.write_row(None, [added], joins=is_transactional(celery, ANNOUNCE))
+
+
+def finish(celery: Any, message: Message, collector: Collector, key: str) -> None:
+    """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
+    end = message["end"]
+    callback = signature(values.decode(end["callback"], celery.conf), app=celery)
+    request = {"id": None, "task": ANNOUNCE, "chord": callback}
+    collector.has_ended = True
+    with (
+        steps.following(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
+        first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
+    ):
+        work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
+        unlock.trace(celery, end["request"], (end["chord"], callback), work)
+
+
+def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
+    members = _members(end["chord"])
+    following = [callback, *(callback.options.get("chain") or ())]
+    try:
+        if key == end["key"]:
+            _send(backend, callback, end["chord"], [one for one, state in members if state == SUCCEEDED], end["shape"])
+            collector.closed.append(end["chord"])
+        elif failed := [one for one, state in members if state == FAILED]:
+            raise _failure_of(backend, end["chord"], failed)
+        elif alone.fetch(chords.IS_DISCARDED, {"key": end["key"]}):  # otherwise, a repair was quicker than this notice
+            _revoke(backend, following)
+    except ChordError as error:
+        _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
+        collector.never_sent = frozenset(steps.ids_in(callback))
+        backend.chord_error_from_stack(callback, error)
+        fail_unreached(backend.app, following)
+        if key == end["key"]:  # no member has failed, so nothing else would tell a person
+            raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
+
+
+def _revoke(backend: Backend, following: Sequence[Any]) -> None:
+    """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
+    for step in following:
+        for request in last_tasks_of(step):
+            backend.mark_as_revoked(request.id, "its chord was cancelled", request)
+
+
+def _members(chord: str) -> list[tuple[str, str]]:
+    """Return the ids and states of the members, in the order of the header."""
+    rows: list[tuple[Any, ...]] = []
+    asked = {"join_id": chords.join_id_of(chord), "after": "", "most": _PAGE}
+    while page := alone.fetch(chords.MEMBERS, asked):
+        rows += page
+        if len(page) < _PAGE:
+            break
+        asked["after"] = page[-1][0]
+    rows.sort(key=lambda row: (row[1] is None, row[1] or 0))
+    return [(member, state) for member, _, state in rows]
+
+
+def _send(backend: Backend, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
+    """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
+    try:
+        metas = _successes(backend, chord, members if shape is None else list(_flat(shape)))
+        arguments = _filled(members if shape is None else shape, metas)
+    except (BackendError, DecodeError) as error:
+        raise ChordError(f"Join error: {error!r}") from error
+    last = metas.get(members[-1], {}) if members else {}
+    try:
+        # Redis sends the callback from the member that ends last, which so becomes its parent.
+        with unlock.on_behalf_of(backend.app, last.get("task_id"), last.get("root_id")):
+            callback.delay(arguments)
+    except OperationalError:
+        raise
+    except Exception as error:
+        raise ChordError(f"Callback error: {error!r}") from error
+
+
+def _outcomes(backend: Backend, chord: str, ids: list[str], *, succeeded: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the stored successes of these members, or their failures.
+
+    A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
+    """
+    missing = set(ids)
+    for part in (results.part_for(chord), results.TASK):
+        for member, content in backend.read(results.READ_ALSO_EXPIRED, sorted(missing), part=part):
+            meta = backend.meta_in(content)
+            if (meta["status"] == states.SUCCESS) == succeeded:
+                missing.remove(member)
+                yield member, meta
+
+
+def _successes(backend: Backend, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
+    """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
+    metas: dict[str, Mapping[str, Any]] = {}
+    size = 0
+    for member, meta in _outcomes(backend, chord, ids, succeeded=True):
+        metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
+        size += len(backend.encode(meta["result"]))
+        if size > MESSAGE_BYTES:
+            raise BackendError(f"the members' values have more than the {MESSAGE_BYTES} bytes that a message can have")
+    if lacking := next((one for one in ids if one not in metas), None):
+        raise BackendError(f"the value of the member {lacking} is not in receiver_results")
+    return metas
+
+
+def _flat(shape: list[Any]) -> Iterator[str]:
+    for one in shape:
+        yield from _flat(one) if isinstance(one, list) else [one]
+
+
+def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
+    return [_filled(one, metas) if isinstance(one, list) else metas[one]["result"] for one in shape]
+
+
+def _failure_of(backend: Backend, chord: str, failed: list[str]) -> ChordError:
+    """Return the error that Celery's own backends make of the first member that has failed."""
+    for _, meta in _outcomes(backend, chord, failed[:1], succeeded=False):
+        error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")
+        error.__cause__ = meta["result"] if isinstance(meta["result"], Exception) else None
+        return error
+    return ChordError(f"Dependency {failed[0]} has failed")

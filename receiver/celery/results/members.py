@@ -1,0 +1,83 @@
+"""Report the outcome of a chord's member to its join.
+
+Usually the member's own run does that, and the report commits with its result. But a member can also be a step that
+will never be reached, and any process can complete one with `mark_as_done`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from celery.app.task import Context
+
+from receiver.celery.apps import celery_apps
+from receiver.celery.messages import large
+from receiver.celery.results import packing
+from receiver.celery.sending import alone, collecting, writing
+from receiver.celery.sending.collecting import Collector
+from receiver.flows.end import Member
+from receiver.flows.results import stored_id
+
+_MEMBERSHIP: Final = ("chord", "group_id", "group_index")
+
+
+@contextmanager
+def collector_for(celery: Any, request: Any) -> Iterator[Collector]:
+    """Yield the collector for a member's report. Raises kombu's OperationalError.
+
+    A report that is not part of the running task's outcome commits at once, like the member's state. It travels in a
+    task of its own, because only the transaction that stores a result counts members.
+    """
+    running = collecting.current()
+    if running is not None and (running.has_ended or running.secondhand or running.celery_id == request.id):
+        yield running
+        return
+    collector = Collector(task_id="", celery_id=request.id, secondhand=True)
+    yield collector
+    if celery in celery_apps():  # with another transport, Celery polls its chords
+        headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
+        end, pieces = packing.packed(collector, headers, packing.ROOM)
+        for writes in pieces:
+            alone.commit(None, large.beforehand(writes))
+        alone.commit(*writing.rows_of(packing.carrier(end, headers)))
+
+
+def report(collector: Collector, request: Any, *, succeeded: bool) -> None:
+    """Add a member's report. A join counts each member once, however often it reports."""
+    secondhand = collector.secondhand or request.id != collector.celery_id
+    position = getattr(request, "group_index", None)
+    collector.members.append(Member(stored_id(request.group), stored_id(request.id), succeeded, position, secondhand))
+
+
+def fail_unreached(celery: Any, signatures: Iterable[Mapping[str, Any]] | None) -> None:
+    """Count these steps, which will not be sent, as failed in the chords that wait for them.
+
+    Celery only does so for some. It skips a step whose id is already revoked or has failed, the tasks of a group, and
+    the callback of a failed chord. With Redis, their chords wait for ever.
+    """
+    for signature in signatures or ():
+        for request in last_tasks_of(signature):
+            if request.chord and request.group:
+                with collector_for(celery, request) as collector:
+                    report(collector, request, succeeded=False)
+
+
+def last_tasks_of(signature: Mapping[str, Any], outer: Mapping[str, Any] | None = None) -> Iterator[Any]:
+    """Yield a request for each task with which a frozen signature ends. `outer` has options of the canvas around it."""
+    own = signature.get("options") or {}
+    options = {**(outer or {}), **{name: own[name] for name in _MEMBERSHIP if own.get(name) is not None}}
+    match signature.get("subtask_type"):
+        case "chain":
+            inner = list(signature["kwargs"]["tasks"])[-1:]
+        case "group":
+            inner = list(signature["kwargs"]["tasks"])
+        case "chord":
+            inner = [signature["kwargs"]["body"]]
+        case _:
+            if own.get("task_id"):
+                yield Context(options, id=own["task_id"], task=signature["task"], group=options.get("group_id"))
+            return
+    for step in filter(None, inner):
+        yield from last_tasks_of(step, options)

@@ -1,0 +1,148 @@
+"""Make a collected end fit into a task's result. No I/O.
+
+Most ends fit as they are. Of any other, large contents and messages are written beforehand, and mean nothing until the
+end that refers to them commits. If that is not enough, as for a chord of thousands, parts of the end travel as tasks
+whose own results they become. So the transaction that stores a result never has more to write than a result can hold.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.json.values import new_id
+from orbit.protocol.limits import KIB, Limits
+from receiver.celery.messages.conversion import for_any_worker
+from receiver.celery.sending import writing
+from receiver.flows import chords, results
+from receiver.flows.end import Chord, End, Member, State, Step, step_of
+
+if TYPE_CHECKING:
+    from receiver.celery.messages.conversion import Submission
+    from receiver.celery.sending.collecting import Collector, Rows
+    from receiver.outbox.insert import Write
+
+CARRIED: Final = "CARRIED"
+"""The `state` in the `end` of a task that carries a part of another one's end."""
+
+ROOM: Final = Limits().result_bytes - 32 * KIB
+"""The bytes for an end and a value. The rest of a result is for its mark, and for the details of a failure."""
+_PAYLOAD_BYTES: Final = ROOM // 4
+"""If the end does not fit, a larger message is written beforehand. Escaping can double it within a part."""
+_CONTENT_BYTES: Final = 4 * KIB
+_CARRIER_BYTES: Final = 4 * KIB
+"""More than the row of a task that carries a part needs."""
+
+
+class Packed(NamedTuple):
+    """An end, and the statements that must be committed before it. Each list of them is one transaction."""
+
+    end: End
+    before: list[list[Write]]
+
+
+def size_of(part: object) -> int:
+    """Return the bytes that an end, or a part of it, needs in a result."""
+    return len(msgspec.json.encode(part))
+
+
+def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
+    """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
+    plain_size = sum(len(one.content) for one in collector.states.values())
+    plain_size += sum(len(one.task.payload) for one in collector.sent)
+    if plain_size <= room and size_of((plain := _whole(collector)).end) <= room:
+        return plain
+    end, before = _whole(collector, content_bytes=min(_CONTENT_BYTES, room // 8), payload_bytes=_PAYLOAD_BYTES)
+    own = results.stored_id(collector.celery_id)
+    while size_of(end) > room:
+        staying = End(
+            states=[one for one in end.states if one.id == own],
+            members=[one for one in end.members if one.id == own],
+            closed=end.closed,
+            at=end.at,
+        )
+        # A member that ends before its chord is written would make that look lost.
+        has_room_for_chords = size_of(staying) + size_of(end.chords) + _CARRIER_BYTES <= room
+        staying.chords = end.chords if has_room_for_chords else []
+        moving = [
+            *(one for one in end.states if one.id != own),
+            *(one for one in end.members if one.id != own),
+            *([] if has_room_for_chords else end.chords),
+            *end.steps,
+        ]
+        parts = list(_parts(moving, end))
+        if has_room_for_chords or not end.chords:
+            carriers = [writing.rows_of(carrier(part, headers), by_reference=True) for part in parts]
+            first = carriers
+        else:
+            carriers = _one_after_the_other(parts, headers)
+            first = carriers[:1]
+        staying.steps = [step_of(row) for row, _ in first]
+        if size_of(staying) >= size_of(end):
+            break  # a task that carries it is no smaller
+        before += [writes for _, writes in carriers]
+        end = staying
+    return Packed(end, before)
+
+
+def unbounded(collector: Collector) -> Packed:
+    """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
+    return _whole(collector)
+
+
+def _whole(
+    collector: Collector, *, content_bytes: int = results.PIECE_BYTES, payload_bytes: float = math.inf
+) -> Packed:
+    """Contents and payloads beyond these sizes are written beforehand."""
+    end = End(members=list(collector.members), closed=list(collector.closed), at=collector.at)
+    before: list[list[Write]] = []
+    for state in collector.states.values():
+        content = state.content
+        if len(content) > content_bytes:
+            content, pieces = results.in_pieces(state.id, content)
+            before += [[piece] for piece in pieces]
+        end.states.append(msgspec.structs.replace(state, content=content))
+    for sent in collector.sent:
+        is_too_long = len(sent.task.payload) > payload_bytes
+        row, writes = writing.rows_of(sent.task, by_reference=True) if is_too_long else sent.rows
+        before += [writes] if writes else []
+        if sent.chord is None:
+            end.steps.append(step_of(row))
+        else:
+            end.chords.append(Chord(sent.chord, step_of(chords.blocked(row)), sent.size))
+    return Packed(end, before)
+
+
+def _one_after_the_other(parts: list[End], headers: Mapping[str, Any]) -> list[Rows]:
+    """Return the rows of tasks that carry these parts, each of which sends the next."""
+    carriers: list[Rows] = []
+    for part in reversed(parts):
+        part.steps += [step_of(row) for row, _ in carriers[:1]]
+        carriers.insert(0, writing.rows_of(carrier(part, headers), by_reference=True))
+    return carriers
+
+
+def _parts(moving: list[Any], of: End) -> Iterator[End]:
+    part, size = End(at=of.at), 0
+    for one in moving:
+        if size and size + size_of(one) > ROOM:
+            yield part
+            part, size = End(at=of.at), 0
+        lists: dict[type, list[Any]] = {State: part.states, Member: part.members, Chord: part.chords, Step: part.steps}
+        lists[type(one)].append(one)
+        size += size_of(one) + 1
+    yield part
+
+
+def carrier(part: End, headers: Mapping[str, Any]) -> Submission:
+    """Return the task whose result has this end. `headers` are those of the task that has ended."""
+    about = {"headers": {name: headers[name] for name in ("task", "id")}}
+    return for_any_worker(about, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id())
+
+
+def carried_in(end: Mapping[str, Any]) -> End:
+    """Undo `carrier`."""
+    return msgspec.convert(end["part"], End)

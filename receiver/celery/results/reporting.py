@@ -1,0 +1,89 @@
+"""Run a task with our result backend, and put its collected end into its report to Orbit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec import Raw
+
+from orbit.protocol.limits import Limits
+from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
+from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app.encrypted import members_for, members_for_failure
+from receiver.app.exactly_once import hands_back
+from receiver.celery.messages import encrypted, large
+from receiver.celery.results import packing
+from receiver.celery.sending import collecting, writing
+from receiver.celery.tracer.run import NON_FINAL_CODES
+from receiver.encryption.cipher import length_for
+from receiver.flows.end import End, result_with
+
+if TYPE_CHECKING:
+    from orbit.sdk.runner.handlers import TaskContext
+    from receiver.celery.sending.collecting import Collector
+
+
+def with_end(
+    work: Callable[[], object],
+    collector: Collector,
+    headers: Mapping[str, Any],
+    context: TaskContext,
+    *,
+    keeps_value: bool = False,
+) -> object:
+    """Call `work`, and return its value or raise its failure, with the end if anything follows from it.
+
+    After any other exception the task needs a review, and nothing of its end happens. A value that leaves no room for
+    the end is left out, unless a result function needs it, which `keeps_value` says.
+    """
+    try:
+        with collecting.into(collector):
+            value = work()
+    except (WorkerFailure, WorkerCancelled) as stop:
+        if context.effect_uncertain and stop.code in NON_FINAL_CODES:
+            # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
+            # further attempts, and its retry is one.
+            return result_with(_written(collector, headers, packing.ROOM), context.task_id, continued=True)
+        if encrypted.is_running() or not collector.is_empty:
+            _add_to_failure(stop, collector, headers, context)
+        raise
+    if collector.is_empty and (hands_back(context.task_id, value) or not encrypted.is_running()):
+        return value
+    try:  # inside a list, because it will be one level deeper
+        text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
+    except (TooLarge, Unfit):
+        if keeps_value:
+            return [value]  # the runner refuses it, and says why
+        text = b""
+    if len(text) > packing.ROOM // 4 and not keeps_value:
+        text = b""
+    if text and encrypted.is_running():
+        end = _written(collector, headers, packing.ROOM - length_for(len(text)))
+        return result_with(end, context.task_id, **members_for(text))
+    end = _written(collector, headers, packing.ROOM - len(text))
+    return result_with(end, context.task_id, **({"value": Raw(text)} if text else {}))
+
+
+def _add_to_failure(
+    stop: WorkerFailure | WorkerCancelled, collector: Collector, headers: Mapping[str, Any], context: TaskContext
+) -> None:
+    end = _written(collector, headers, packing.ROOM)
+    if encrypted.is_running():
+        stop.details = members_for_failure(stop.details)
+    has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
+    if not context.effect_uncertain:
+        stop.details = result_with(end, context.task_id, **stop.details or {})
+    elif not (has_next_attempt or collector.is_empty):
+        # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
+        states = [msgspec.structs.replace(one, secondhand=True) for one in end.states]
+        writing.write(packing.carrier(msgspec.structs.replace(end, states=states), headers))
+
+
+def _written(collector: Collector, headers: Mapping[str, Any], room: int) -> End:
+    """Return the end, once all that it refers to is committed."""
+    end, before = packing.packed(collector, headers, room)
+    for writes in before:
+        writing.write_row(None, large.beforehand(writes), joins=False)
+    return end

@@ -1,0 +1,105 @@
+"""Tell Celery of the ends that its tracer has not seen: send the announcement with the result, and run it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.utils import json
+
+from orbit.sdk.runner.handlers import WorkerFailure
+from receiver.celery.messages import large, values
+from receiver.celery.messages.conversion import PAYLOAD_VERSION, announcement, for_backend, queue_of
+from receiver.celery.results import chords, packing
+from receiver.celery.results.reporting import with_end
+from receiver.celery.sending import alone, writing
+from receiver.celery.sending.collecting import Collector
+from receiver.celery.tracer.run import Run
+from receiver.flows.chords import join_id_of
+from receiver.flows.decision import State
+from receiver.flows.end import result_with
+from receiver.outbox.request import task_in
+from receiver.outbox.revocations import REVOKED
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from orbit.sdk.runner.handlers import TaskContext
+    from receiver.celery.messages.conversion import Message
+    from receiver.handler.transaction import Transaction
+
+CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
+"""The code of a chord's task whose join lacks members."""
+
+_JOIN: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
+_REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
+
+
+async def send(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
+    """Send the announcement of a result, in the transaction that stores it. `has_backend` is about ours."""
+    end: dict[str, object] = {"state": event.state, "code": event.error_code}
+    if event.state == "SUCCEEDED":
+        end |= values.form_of_json(event.result or "null")
+    elif event.error_code == REVOKED and event.result:
+        end |= json.loads(event.result)  # the signal that has terminated the task
+    message = await _message_of(tx, event)
+    if has_backend:
+        end |= {"key": event.key, "at": event.occurred_at.isoformat()}
+        if message is None and "id" in event.labels:
+            # A restore has removed the message. Its chain is lost with it, but its state can still be right.
+            about = {"headers": {"task": task.name, "id": event.labels["id"]}, "queue": queue_of(task.app, task.name)}
+            message = large.without_body(about)
+    if message is not None:
+        made = announcement(message, **end)
+        for statement in writing.statements(for_backend(made, message["queue"]) if has_backend else made):
+            await tx.execute(statement)
+
+
+async def _message_of(tx: Transaction, event: Event) -> Message | None:
+    for (request,) in await tx.fetch(_REQUEST, {"key": event.key}):
+        sent = task_in(request, event.queue_id)
+        if sent.payload_version == PAYLOAD_VERSION:
+            message: Message = json.loads(bytes(sent.payload))
+            return message
+    return None
+
+
+def run_with_backend(task: Any, message: Message, context: TaskContext) -> object:
+    """Run an announcement, and return the result with its end. Raises WorkerFailure."""
+    end = message["end"]
+    at = datetime.fromisoformat(end["at"]) if "at" in end else None
+    collector = Collector(context.task_id, message["headers"]["id"], secondhand=True, at=at)
+
+    def announce() -> None:
+        # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
+        Run(task, message).announce_with_backend(end, end.get("key") or context.key or context.task_id, collector)
+
+    return with_end(announce, collector, message["headers"], context)
+
+
+def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> object:
+    """Run the task of a chord, or one that carries a part of an end. Raises WorkerFailure."""
+    end: Mapping[str, Any] = message["end"]
+    if end["state"] == packing.CARRIED and "part" in end:
+        return result_with(packing.carried_in(end), context.task_id)
+    if end["state"] != chords.JOINED or "callback" not in end:
+        raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
+    collector = Collector(context.task_id, celery_id="", secondhand=True)
+    key = context.key or context.task_id
+    if key == end["key"] and not _is_callback_due(end["chord"], key):
+        return None
+    return with_end(lambda: chords.finish(celery, message, collector, key), collector, message["headers"], context)
+
+
+def _is_callback_due(chord: str, key: str) -> bool:
+    """Return False for a chord that has sent its callback, or was given up. Raises WorkerFailure if it lacks members.
+
+    A chord's task is only sent once the join has all members. But a separate Orbit still has it after a restore of the
+    application's database, which may know only some of them until a replay has brought the others back.
+    """
+    rows = alone.fetch(_JOIN, {"join_id": join_id_of(chord)})
+    state, own_key = rows[0] if rows else (State.UNKNOWN, None)
+    is_sent_again = own_key not in {key, None}  # the members are then those of the new run
+    if is_sent_again or state not in {State.RELEASED, State.CLOSED}:
+        raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
+    return bool(state == State.RELEASED)

@@ -1,0 +1,67 @@
+"""Read the message that a reference stands for, in the thread or the process that runs its task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
+
+from kombu.exceptions import OperationalError
+from kombu.utils import json
+from msgspec import Raw
+
+from orbit.runtime.logs import get_logger
+from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
+from receiver.celery.messages import large
+from receiver.celery.messages.conversion import STORED, announcement, stored_in
+from receiver.celery.sending import alone, outages, writing
+
+Handler: TypeAlias = Callable[[Raw, TaskContext], object]
+
+_PARTS: Final = "SELECT CAST(content AS BINARY) FROM receiver_bodies WHERE sha256 = %(sha256)s ORDER BY part"
+
+_log: Final = get_logger(__name__)
+
+
+def running(run: Handler) -> Handler:
+    """Return a handler for references, which calls `run` with the whole payload."""
+
+    def run_large(payload: Raw, context: TaskContext) -> object:
+        reference = stored_in(bytes(payload))
+        text = _read(reference[STORED], context)
+        if text is None:
+            # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
+            with outages.in_task(context):
+                writing.write(announcement(reference, state="FAILED", code=large.MISSING))
+            raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
+        return run(Raw(text), context)
+
+    return run_large
+
+
+def announcing(announce: Handler) -> Handler:
+    """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
+
+    def announce_large(payload: Raw, context: TaskContext) -> object:
+        reference = stored_in(bytes(payload))
+        text = _read(reference[STORED], context)
+        message = large.without_arguments(reference) if text is None else stored_in(text)
+        message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
+        return announce(Raw(json.dumps(message).encode()), context)
+
+    return announce_large
+
+
+def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
+    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
+    try:
+        with outages.in_task(context):
+            rows = alone.fetch(_PARTS, {"sha256": stored["sha256"]})
+    except OperationalError as error:
+        _log.warning("large message not read", key=stored["key"], reason=str(error))
+        raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run
+    text = b"".join(part for (part,) in rows)
+    if large.digest_of(stored["key"], text) != stored["sha256"]:
+        todo = "restore its rows of receiver_bodies and retry the task, or send it again"
+        _log.error("large message missing", key=stored["key"], todo=todo)
+        return None
+    return text

@@ -1,0 +1,14 @@
+"""What `.delay()` and `.revoke()` do, in a web process or in a running task.
+
+writing         finds the transaction for a message
+sessions        writes with the session or connection of `joining`
+alone           reads and writes on connections of our own
+collecting      collects what follows from a task's end, with our result backend
+revoking        writes revocations
+transactional   the option with which a task commits at once
+outages         lets a running task and beat wait for MySQL
+uncommitted     warns of a task that `joining` has lost
+misspelt        finds the options that were meant for us, but are misspelt
+in_tests        tells a project whose tests expect a broker in memory what to set
+refused         what only a broker or Celery's own worker can do
+"""

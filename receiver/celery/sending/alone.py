@@ -1,0 +1,61 @@
+"""Read and write on connections of our own, whatever transaction the caller has: Django's kind, or else the DSN's.
+
+The modules for that are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Final
+
+from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import OperationalError
+
+from orbit.runtime.settings import SettingsError
+from receiver.celery.sending import outages
+from receiver.django.installed import alias, is_configured
+
+if TYPE_CHECKING:
+    from receiver.outbox.insert import Write
+
+_IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
+
+
+def commit(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+    """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
+    if is_configured():
+        from receiver.django.sending import send_alone as send
+    else:
+        from receiver.outbox.alone import commit as send
+    # In an empty context, because a result function may not write through another connection, and this one is meant.
+    with _for_backend() if row is None else nullcontext():
+        outages.call(Context().run, send, row, OperationalError, before)
+
+
+def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
+    """Return the committed rows of a query. Raises kombu's OperationalError."""
+    if is_configured():
+        from receiver.django.sending import fetch_alone as read
+    else:
+        from receiver.outbox.alone import fetch as read
+    with _for_backend():
+        return outages.call(read, query, values, OperationalError)
+
+
+@contextmanager
+def _for_backend() -> Iterator[None]:
+    """Raise ImproperlyConfigured if there is no MySQL, as in tests that have only changed the transport."""
+    if is_configured():
+        from django.db import connections
+
+        if connections[alias()].vendor != "mysql":
+            raise ImproperlyConfigured(
+                f"the result backend needs MySQL in DATABASES[{alias()!r}]. {_IN_TESTS.format('CELERY_RESULT_BACKEND')}"
+            )
+    try:
+        yield
+    except SettingsError as error:
+        problem = f"the result backend needs its database: {error}. {_IN_TESTS.format('result_backend')}"
+        raise ImproperlyConfigured(problem) from None

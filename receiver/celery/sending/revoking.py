@@ -1,0 +1,102 @@
+"""Celery's commands that revoke tasks. They become rows, and commit with their caller as a task does."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Mapping
+from types import SimpleNamespace
+from typing import Any, Final
+
+from celery.backends.base import DisabledBackend
+from celery.platforms import signals
+from kombu.utils import json
+from kombu.utils.functional import maybe_list
+from msgspec import Raw
+from msgspec.json import decode, encode
+
+from orbit.protocol.json.values import new_id
+from receiver.app import exactly_once
+from receiver.celery.messages.conversion import ANNOUNCE, PAYLOAD_VERSION, Submission
+from receiver.celery.sending import collecting, writing
+from receiver.django.installed import django_settings, is_configured
+from receiver.outbox.request import QUEUE_VARIABLE, Options, queue_for
+from receiver.outbox.revocations import INSERT, Kind, Target, target, values_of
+
+METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
+
+NOTICE_VERSION: Final = "revocation"
+"""This version of `ANNOUNCE` lets a worker of any queue tell the result backend, once the revocation is committed."""
+NOTICE_IDS: Final = "revoked"
+
+_NOTICE: Final[Options] = exactly_once.OPTIONS | {
+    "version": NOTICE_VERSION,
+    "payload_version": PAYLOAD_VERSION,
+    "priority": 9,
+    "timeout_s": None,
+}
+_TARGETS_IN_NOTICE: Final = 500
+_TERMINATING: Final[Mapping[Kind, Kind]] = {"id": "terminate id", "stamp": "terminate stamp"}
+
+
+def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
+    """Write the revocations of one of `METHODS`. Raises ValueError for an unknown signal, and what `write` raises."""
+    terminates = method == "terminate" or arguments.get("terminate")
+    signal_name = _signal_name(arguments.get("signal") or "SIGTERM") if terminates else None
+    if method == "revoke_by_stamped_headers":
+        targets = _stamps(_as_mapping(arguments["headers"]))
+    else:
+        never_sent = collector.never_sent if (collector := collecting.current()) else ()
+        targets = [target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent]
+    targets.sort()  # so that two callers lock the rows in the same order
+    queue_id = queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None)
+    for start in range(0, len(targets), _TARGETS_IN_NOTICE):
+        some = targets[start : start + _TARGETS_IN_NOTICE]
+        payload = json.dumps({NOTICE_IDS: [one.text for one in some if one.kind == "id"]})
+        notice = Submission(ANNOUNCE, Raw(payload.encode()), new_id(), _NOTICE)
+        rows = _with_terminations(some) if terminates else some
+        writing.write(notice, before=[(INSERT, values_of(one, queue_id, signal_name)) for one in rows])
+
+
+def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
+    """Return all that can revoke the message with these headers."""
+    stamps = headers.get("stamps")
+    # The worker's parser can keep a number as its text.
+    by_stamp = _stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
+    return tuple(_with_terminations([target("id", str(headers.get("id"))), *by_stamp]))
+
+
+def tell_backend(celery: Any, notice: Mapping[str, list[str]]) -> None:
+    """Run Celery's own command, whose newer versions store REVOKED at once. Older ones wait until the task is due."""
+    from celery.worker import control, state  # a sender needs none of the worker
+
+    if isinstance(celery.backend, DisabledBackend):
+        return
+    ids = [one for one in notice[NOTICE_IDS] if not celery.AsyncResult(one).ready()]
+    control.revoke(SimpleNamespace(app=celery), ids)
+    for one in ids:
+        state.revoked.discard(one)  # only the table decides what runs
+
+
+def _with_terminations(targets: list[Target]) -> list[Target]:
+    return [*targets, *(Target(_TERMINATING[one.kind], one.text) for one in targets)]
+
+
+def _signal_name(given: str | int) -> str:
+    try:
+        return signal.Signals(signals.signum(given)).name
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError(f"signal: {given!r} is none; use a name such as 'SIGTERM'") from None
+
+
+def _as_mapping(headers: Mapping[str, Any] | list[str]) -> Mapping[str, Any]:
+    """Celery's command line gives a list of `name=value`."""
+    return dict(one.split("=", 1) for one in headers) if isinstance(headers, list) else headers
+
+
+def _stamps(stamps: Mapping[str, Any]) -> list[Target]:
+    targets = []
+    for name, values in stamps.items():
+        for value in values if isinstance(values, list | tuple) else [values]:
+            text = json.dumps(value, sort_keys=True)
+            targets.append(target("stamp", f"{name}={text}"))
+    return targets

@@ -1,0 +1,100 @@
+"""Warn if a task was written in `joining`, and its session or connection closes without a commit or a rollback.
+
+SQLAlchemy sends the event `rollback` for `close()` too. Only the events that follow it tell the two apart.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Connection, event
+from sqlalchemy.orm import Session
+from sqlalchemy.pool import Pool
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import SessionTransaction
+    from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState
+
+_INFO_KEY: Final = "receiver.celery.sending.uncommitted"
+_WARNING: Final = (
+    "Not sent: %s. The session or connection of joining() was closed without commit(). Call .delay() before the"
+    " commit, or outside of joining()."
+)
+
+_standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
+
+
+class _Uncommitted:
+    """The names of the tasks in the transaction of one connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.names: list[str] = []
+        self.rolled_back = False
+        self._savepoints: list[int] = []
+        """How many names there were when each open savepoint began."""
+        for name in ("begin", "begin_twophase", "commit", "commit_twophase"):
+            event.listen(connection, name, self.forget)
+        for name in ("rollback", "rollback_twophase"):
+            event.listen(connection, name, self._on_rollback)
+        event.listen(connection, "savepoint", self._on_savepoint)
+        event.listen(connection, "release_savepoint", self._on_release)
+        event.listen(connection, "rollback_savepoint", self._on_rollback_savepoint)
+
+    def forget(self, *_: object) -> None:
+        self.names, self._savepoints, self.rolled_back = [], [], False
+
+    def warn(self) -> None:
+        if self.names and sys.exception() is None:  # after an exception, the rollback is what the application wants
+            _standard_log.warning(_WARNING, ", ".join(sorted(set(self.names))))
+        self.forget()
+
+    def _on_rollback(self, *_: object) -> None:
+        self.rolled_back = True
+
+    def _on_savepoint(self, *_: object) -> None:
+        self._savepoints.append(len(self.names))
+
+    def _on_release(self, *_: object) -> None:
+        del self._savepoints[-1:]
+
+    def _on_rollback_savepoint(self, *_: object) -> None:
+        # A savepoint that is not in the list began before the first task.
+        del self.names[self._savepoints.pop() if self._savepoints else 0 :]
+
+
+_BY_CONNECTION: Final[WeakKeyDictionary[Connection, _Uncommitted]] = WeakKeyDictionary()
+
+
+def watch(joined: Session | Connection, connection: Connection, name: str) -> None:
+    """Note that a task of this name was just written on `connection`, which is `joined` or belongs to it."""
+    driver: Any = connection.connection.driver_connection
+    if driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False):
+        return  # the application sends its own BEGIN and COMMIT, of which SQLAlchemy knows nothing
+    if connection not in _BY_CONNECTION:
+        _BY_CONNECTION[connection] = _Uncommitted(connection)
+    tasks = joined.info[_INFO_KEY] = connection.info[_INFO_KEY] = _BY_CONNECTION[connection]
+    tasks.names.append(name)
+
+
+@event.listens_for(Session, "after_rollback")
+def _after_explicit_rollback(session: Session) -> None:
+    if (tasks := session.info.get(_INFO_KEY)) and tasks.rolled_back:
+        tasks.forget()
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
+    # A session that was bound to a connection can leave the transaction open for the owner of that connection.
+    if transaction.parent is None and (tasks := session.info.pop(_INFO_KEY, None)) and tasks.rolled_back:
+        tasks.warn()
+
+
+@event.listens_for(Pool, "reset")
+def _on_return_to_pool(_driver: object, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
+    """The transaction was ended by `Connection.close()`, or it is still open because the connection is garbage."""
+    tasks = entry.info.pop(_INFO_KEY, None) if entry else None
+    if tasks and (state.transaction_was_reset or not tasks.rolled_back):
+        tasks.warn()

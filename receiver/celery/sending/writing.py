@@ -1,0 +1,209 @@
+"""Write a task in the transaction that its sender has open, or else commit it at once.
+
+The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.exceptions import OperationalError
+
+from receiver.celery.messages import encrypted, large
+from receiver.celery.messages.conversion import submission
+from receiver.celery.messages.steps import is_successor
+from receiver.celery.sending import alone, collecting, in_tests, misspelt, outages
+from receiver.celery.sending.transactional import is_transactional
+from receiver.django.installed import is_configured
+from receiver.handler.current import CURRENT
+from receiver.handler.origin import ORIGIN
+from receiver.outbox.insert import Write, by_payload
+from receiver.outbox.request import row_of
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection, Executable
+    from sqlalchemy.orm import Session
+
+    from receiver.celery.messages.conversion import Message, Submission
+    from receiver.celery.sending.collecting import Collector, Rows
+
+_SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
+_RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
+    "receiver_celery_run", default=None
+)
+_KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[Write]]] | None]] = ContextVar(
+    "receiver_celery_kept", default=None
+)
+_ON_LOOP: Final = (
+    "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
+)
+
+
+@contextmanager
+def joining(session: Session | Connection) -> Iterator[None]:
+    """Let the tasks that this block sends commit with a session or connection of SQLAlchemy."""
+    if inspect.iscoroutinefunction(session.execute):
+        raise TypeError("joining() needs a blocking session: use it in a function for `await session.run_sync(...)`")
+    token = _SESSION.set(session)
+    try:
+        yield
+    finally:
+        _SESSION.reset(token)
+
+
+@contextmanager
+def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
+    """Keep the retry or the replacement of a running task until the block ends, and then commit it.
+
+    Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
+    """
+    held: list[Submission] = []
+    token = _RUNNING.set((headers, held))
+    try:
+        yield held
+    finally:
+        _RUNNING.reset(token)
+    for one in held:
+        write(one)
+
+
+@contextmanager
+def keeping() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]]]:
+    """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
+    kept: list[tuple[dict[str, Any] | None, Sequence[Write]]] = []
+    token = _KEPT.set(kept)
+    try:
+        yield kept
+    finally:
+        _KEPT.reset(token)
+
+
+def publish(celery: Any, message: Message) -> None:
+    """Write the task of a message as its option `transactional` says. Raises as `write` does."""
+    message = encrypted.as_scheduled(celery, message)
+    headers = message["headers"]
+    misspelt.warn_of_call(headers["task"], message["properties"])
+    joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
+    with in_tests.advising(celery):
+        if (collector := collector_for(headers, joins=joins)) is not None:
+            task = submission(celery, message)
+            collector.add(task, rows_of(task), headers)
+        elif joins or _held_with(headers) is not None or _KEPT.get() is not None:
+            send(headers, submission(celery, message))
+        else:
+            _commit_at_once(celery, message)
+
+
+def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | None:
+    """Return the collector if a message follows from the running task's end. `collecting` has the rule."""
+    if (collector := collecting.current()) is None:
+        return None
+    is_from_hook = collector.has_ended and joins and not _has_transaction()
+    return collector if is_from_hook or collecting.is_foretold(headers) else None
+
+
+def _has_transaction() -> bool:
+    if _SESSION.get() is not None or CURRENT.get() is not None:
+        return True
+    if not is_configured():
+        return False
+    from receiver.django.outbox import in_transaction
+
+    return in_transaction()
+
+
+def send(headers: Mapping[str, Any], task: Submission) -> None:
+    """Write the task of a message, unless it is a successor of the running task."""
+    if (held := _held_with(headers)) is not None:
+        held.append(task)
+    else:
+        write(task)
+
+
+def _held_with(headers: Mapping[str, Any]) -> list[Submission] | None:
+    """Return the list that holds a message back if it is the retry or the replacement of the running task."""
+    own, held = _RUNNING.get() or (None, [])
+    return held if own and is_successor(headers, own) else None
+
+
+def _commit_at_once(celery: Any, message: Message) -> None:
+    """Commit a task on a connection of our own, whatever transaction the sender has."""
+    call = CURRENT.get()
+    if call is not None and call.dbapi.on_loop:
+        raise TypeError(_ON_LOOP)  # all other results and leases would wait for the statement
+    # A result function can be rolled back and called again. With a derived key, its second call would send nothing,
+    # although a plugin has taken a lock for that task.
+    token = ORIGIN.set(ORIGIN.get() if call is None else None)
+    try:
+        task = submission(celery, message)
+    finally:
+        ORIGIN.reset(token)
+    alone.commit(*rows_of(task))
+
+
+def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:
+    """Return the task's row for the outbox, and the statements that store its message if that is large."""
+    make_row: Callable[..., dict[str, Any]] = row_of
+    if _SESSION.get() is None and is_configured():
+        from receiver.django.outbox import row_in_project as make_row
+    if not (by_reference or large.is_large(task)):
+        return by_payload(make_row(*task), task.key), []
+    row = by_payload(make_row(*large.by_reference(task)), task.key)
+    return row, large.inserts_of(task, row["queue_id"])
+
+
+def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
+    """Execute the statements in `before`, and then the task's INSERT.
+
+    Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
+    """
+    row, parts = rows_of(task)
+    result = write_row(row, [*before, *parts])
+    # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
+    # not name its connection.
+    if CURRENT.get() is None and hasattr(result, "connection"):
+        from receiver.celery.sending import uncommitted
+
+        labels = task.options.get("labels") or {}
+        uncommitted.watch(_SESSION.get(), result.connection, labels.get("task", task.handler))
+
+
+def write_row(row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True) -> Any:
+    """Like `write`, for a row of `rows_of` or for statements alone. Return the result of the session of `joining`."""
+    if (kept := _KEPT.get()) is not None:
+        kept.append((row, before))
+        return None
+    call, session = CURRENT.get(), _SESSION.get()
+    if session is not None and joins:
+        from receiver.celery.sending import sessions
+
+        return sessions.write(session, row, before)
+    if call is not None and call.dbapi.on_loop:
+        raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
+    if joins and is_configured():
+        from receiver.django import sending
+
+        outages.call(sending.send, row, OperationalError, before)
+    elif joins and call is not None:
+        for statement in _statements(row, before):
+            call.sync_transaction.execute(statement)
+    else:
+        alone.commit(row, before)
+    return None
+
+
+def statements(task: Submission) -> Iterator[Executable]:
+    """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
+    return _statements(*rows_of(task))
+
+
+def _statements(row: dict[str, Any] | None, before: Sequence[Write]) -> Iterator[Executable]:
+    from receiver.outbox.statement import statement_before, statement_of
+
+    yield from map(statement_before, before)
+    if row is not None:
+        yield statement_of(row)

@@ -1,0 +1,195 @@
+"""What Celery's worker does in its main process: it drops revoked tasks, limits rates, and knows the running tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import signal
+import time
+from collections import Counter
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from celery.utils.time import rate
+from celery.worker.state import REVOKE_EXPIRES
+
+from orbit.protocol.json import strict
+from orbit.protocol.worker.attempt import RETRY_AFTER_MS_MAX
+from orbit.runtime.logs import get_logger
+from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
+from orbit.sdk.runner.processes.children import ChildCall
+from receiver.app.gate import AppGate
+from receiver.celery.messages import envelope, first_sent
+from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, stored_in
+from receiver.celery.sending import revoking
+from receiver.celery.worker.rates import ROUND_TRIP_S, Pace
+from receiver.outbox.activity import note_write
+from receiver.outbox.revocations import REVOKED
+from receiver.outbox.revoked import Lookup
+
+if TYPE_CHECKING:
+    from orbit.protocol.json.strict import Value
+    from orbit.protocol.worker.assignment import AssignedTask
+    from orbit.sdk.runner.call import AnyCall
+    from orbit.sdk.runner.outcome import Word
+    from receiver.app.definition import App
+    from receiver.celery.messages.conversion import Message
+
+RATE_LIMITED: Final = "CELERY_RATE_LIMITED"
+
+POLL_S: Final = 0.5
+"""How often a worker with running tasks looks for `terminate`."""
+
+_log: Final = get_logger(__name__)
+
+
+class Active(NamedTuple):
+    """A running task. `started_at` is a Unix time."""
+
+    message: Message
+    pid: int
+    started_at: float
+
+
+@dataclass(slots=True)
+class _Running:
+    task: AssignedTask
+    celery_id: str
+    started_at: float
+    terminate_signal: str | None = None
+
+
+class CeleryGate(AppGate):
+    """Only `active` and `totals` are for other threads."""
+
+    def __init__(self, app: App) -> None:
+        super().__init__(app)
+        self._running: dict[AnyCall, _Running] = {}
+        self._watching: asyncio.Task[None] | None = None
+        self._paces: dict[str, Pace] = {}
+        self._waiting_in_slots = 0
+        self.totals: Counter[str] = Counter()
+        """How many tasks of each name have begun."""
+
+    def active(self) -> list[Active]:
+        """Return the running tasks."""
+        return [
+            Active(stored_in(strict.canonical(one.task.payload)), call.pid, one.started_at)
+            for call, one in self._running.copy().items()
+        ]
+
+    def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> Lookup | None:
+        """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. See `first_sent`."""
+        if not _is_celerys(payload_version):
+            return super().lookup_for(key, payload_version, payload)
+        if not isinstance(payload, dict) or (headers := _headers_in(payload_version, payload)) is None:
+            return None
+        first = first_sent.of(payload, key)
+        return Lookup(first.key or "", revoking.targets_in(headers), REVOKE_EXPIRES, first.at)
+
+    async def admit(self, task: AssignedTask) -> Word | None:
+        """Give an early task back to Orbit. Safe to cancel."""
+        if self._revokes_only_running(task):
+            return Returned(None)
+        if (pace := self._pace_of(task)) is None:
+            return None
+        now = time.monotonic()
+        # By its third attempt, a task has had a turn, if only at another worker.
+        had_turn = pace.arrive(task.task_id, now) or task.attempt_number >= 3
+        if not self._may_stay(task, pace, now, had_turn=had_turn):
+            delay_s = pace.send_back(task.task_id, now, is_new=task.attempt_number == 1)
+            delay_ms = min(math.ceil(1000 * delay_s), RETRY_AFTER_MS_MAX)
+            return Failed(RATE_LIMITED, retryable=True, details=None, retry_after_ms=delay_ms)
+        if not (wait_s := pace.take_start(now)):
+            return None
+        self._waiting_in_slots += 1
+        try:
+            await asyncio.sleep(wait_s)
+        finally:
+            self._waiting_in_slots -= 1
+        return await self.check(task)
+
+    def began(self, task: AssignedTask, call: AnyCall) -> None:
+        """Note a running task. As in Celery, only one in a child process can be terminated."""
+        if (headers := _headers_in(task.payload_version, task.payload)) is None:
+            return
+        self._running[call] = _Running(task, str(headers.get("id")), time.time())
+        self.totals[str(headers.get("task"))] += 1
+        if call.killable and (self._watching is None or self._watching.done()):
+            self._watching = asyncio.create_task(self._watch(), name="receiver-celery-terminate")
+
+    def ended(self, call: AnyCall) -> Word | None:
+        """A terminated task is revoked, and needs no review, unless it has come to an outcome of its own."""
+        running = self._running.pop(call, None)
+        if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
+            note_write()  # a child cannot tell the relay that it has sent the next step
+        if running and running.terminate_signal and isinstance(call.word, Broke | Uncalled):
+            return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
+        return call.word
+
+    def may_wait(self, task: AssignedTask, result: str | None) -> bool:
+        """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
+        if self.has_blocked is None or not _is_celerys(task.payload_version):
+            return super().may_wait(task, result)
+        if task.handler in {ANNOUNCE, LARGE_ANNOUNCE} and result is not None:
+            # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
+            return False
+        name = task.labels.get("task", task.handler) if task.handler in {CARRIER, LARGE} else task.handler
+        return self._is_only_stored(name, task, result)
+
+    async def _watch(self) -> None:
+        while self._running:
+            earlier = list(self._running)
+            await asyncio.sleep(POLL_S)
+            await asyncio.gather(*map(self._terminate_if_revoked, earlier))
+
+    async def _terminate_if_revoked(self, call: AnyCall) -> None:
+        if (running := self._running.get(call)) is None or not isinstance(call, ChildCall):
+            return
+        revocation = await self._revocation_of(running.task)
+        name = revocation.terminate_signal if revocation else None
+        if name and name != running.terminate_signal and call.word is None:
+            _log.info("terminating a revoked task", celery_id=running.celery_id, signal=name)
+            running.terminate_signal = name
+            call.terminate(signal.Signals.__members__.get(name, signal.SIGTERM))
+
+    def _revokes_only_running(self, task: AssignedTask) -> bool:
+        """Whether this is the notice of a revocation that came too late. Such tasks keep their states, as in Celery."""
+        if not _is_celerys(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
+            return False
+        ids = task.payload.get(revoking.NOTICE_IDS) if isinstance(task.payload, dict) else None
+        running = [one.celery_id for one in self._running.values()]
+        return isinstance(ids, list) and all(one in running for one in ids)
+
+    def _pace_of(self, task: AssignedTask) -> Pace | None:
+        """Read the limit for each task, because Celery's command `rate_limit` changes it."""
+        celery, headers = self._app.celery, _headers_in(task.payload_version, task.payload) or {}
+        name = str(headers.get("task"))
+        limit = getattr(celery.tasks.get(name), "rate_limit", None)
+        if not limit or celery.conf.worker_disable_rate_limits or not (per_second := rate(limit)):
+            return None
+        if name not in self._paces or self._paces[name].interval_s != 1 / per_second:
+            self._paces[name] = Pace(1 / per_second)
+        return self._paces[name]
+
+    def _may_stay(self, task: AssignedTask, pace: Pace, now: float, *, had_turn: bool) -> bool:
+        """Whether a task with a rate limit keeps its slot. Going back to Orbit uses one of its attempts."""
+        if task.attempt_number >= task.max_attempts:
+            return True
+        wait_s = pace.wait_s(now)
+        if not had_turn:
+            return not wait_s and not pace.has_line(now)
+        leaves_half_free = 2 * self._waiting_in_slots < self._app.concurrency
+        return not wait_s or (wait_s <= ROUND_TRIP_S and leaves_half_free)
+
+
+def _is_celerys(payload_version: str) -> bool:
+    return payload_version.startswith(PAYLOAD_VERSION)
+
+
+def _headers_in(payload_version: str, payload: Value) -> dict[str, Any] | None:
+    """Return the headers of a call of a Celery task. An announcement is none: nothing may hold it up."""
+    if not _is_celerys(payload_version) or not isinstance(payload, dict) or "end" in payload:
+        return None
+    headers = payload.get("headers")
+    return headers if isinstance(headers, dict) else None

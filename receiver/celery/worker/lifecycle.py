@@ -1,0 +1,279 @@
+"""Let `receiver work` follow the settings of Celery's worker, and send its signals."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import AsyncIterator, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import signals
+from celery.backends.base import DisabledBackend
+from celery.backends.rpc import RPCBackend
+from celery.concurrency import ALIASES
+from celery.result import denied_join_result
+from celery.utils.nodenames import default_nodename, host_format
+from celery.worker import WorkController
+
+from orbit.protocol.worker.frames import CAPACITY_MAX
+from orbit.runtime.logs import get_logger, importing_application
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.service import registry_of
+from orbit.sdk.usercode.django import fresh_connections
+from receiver.celery import backend
+from receiver.celery.apps import TRANSPORT
+from receiver.celery.control import counting
+from receiver.celery.control.listener import Listener
+from receiver.celery.control.node import Node
+from receiver.celery.messages import encrypted
+from receiver.celery.messages.conversion import is_exactly_once
+from receiver.celery.sending import transactional
+from receiver.celery.tracer.run import Run, seconds
+from receiver.celery.worker import bootsteps, children, preflight, printing
+from receiver.celery.worker.tasks import tasks_of
+from receiver.celery.worker.versions import warn_if_untested
+
+if TYPE_CHECKING:
+    from orbit.mysql.pool import LanePool
+    from orbit.runtime.shutdown import Shutdown
+    from receiver.app.definition import App
+    from receiver.app.extension import WorkOptions
+    from receiver.celery.beat.turns import Beat
+    from receiver.settings import ConsumeSettings
+
+_log: Final = get_logger(__name__)
+
+
+class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
+    """Celery's worker without its pool and its consumer. It reads the settings, and is the sender of signals.
+
+    The command's options win over the settings. Raises InvalidConfiguration.
+    """
+
+    Blueprint = bootsteps.Blueprint
+    waits_for_tasks = True
+
+    def __init__(self, app: App, options: WorkOptions) -> None:
+        warn_if_untested()
+        self._app = app
+        celery = app.celery
+        if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
+            raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
+        _check_time_limits(celery)
+        _add_unknown_queues(app)
+        pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
+        self._forks = "prefork" in pool if options.processes is None else options.processes
+        Run.hostname = registry_of(app).name = _node_name(options.hostname)
+        with importing_application():
+            super().__init__(
+                celery,
+                Run.hostname,
+                concurrency=options.concurrency,
+                pool_cls="prefork" if self._forks else "threads",
+                queues=[name for name in app.queues or () if name in celery.amqp.queues] or None,
+                loglevel=logging.root.level,
+                logfile=None,
+                use_eventloop=False,  # so that the timer gets a thread
+            )
+        # In Celery, the consumer sends `worker_ready`, so this sender has its members too.
+        self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
+        self._set_up_pool(solo="solo" in pool, given_concurrency=options.concurrency)
+        for what, todo in _not_offered(celery, pool, forks=self._forks):
+            _log.warning("setting of Celery has no effect", setting=what, todo=todo)
+        self._finish_setup()
+        self._beat = self._prepare_beat(options) if options.beat else None
+        if self._forks:  # only once, because all children are copies of the process as it is now
+            signals.worker_before_create_process.send(sender=self)
+
+    def _finish_setup(self) -> None:
+        """Send `celeryd_after_setup`, and take the queues that its receivers have added or removed."""
+        app, queues = self._app, self.app.amqp.queues
+        before = set(queues.consume_from)
+        signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=self.app.conf)
+        added, removed = queues.consume_from.keys() - before, before - queues.consume_from.keys()
+        if app.queues or removed:
+            app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
+        self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
+
+    def _prepare_beat(self, options: WorkOptions) -> Beat:
+        from receiver.celery.beat.turns import Beat  # other workers need none of it
+
+        return Beat(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
+
+    def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
+        if solo and not given_concurrency:
+            self._app.concurrency = 1
+        else:
+            self._app.concurrency = min(self.concurrency, CAPACITY_MAX)
+        if self._forks:
+            most_tasks = self.max_tasks_per_child or None
+            most_bytes = 1024 * self.max_memory_per_child if self.max_memory_per_child else None
+            registry = registry_of(self._app)
+            registry.set_processes(True, most_tasks, most_bytes)
+            registry.around_child = self._in_child
+        elif solo:
+            signals.worker_process_init.send(sender=self.hostname)
+
+    def stats(self) -> dict[str, object]:
+        """Answer `celery inspect stats`. Celery would ask its own pool and consumer."""
+        pool = {
+            "implementation": ALIASES["prefork" if self._forks else "threads"],
+            "max-concurrency": self._app.concurrency,
+        }
+        return {
+            **self.info(),
+            **self.blueprint.info(self),
+            "total": dict(tasks_of(self._app).gate.totals),
+            "pool": pool,
+            "prefetch_count": self._app.concurrency,  # a task is only taken for a free slot
+            "broker": {"transport": TRANSPORT},
+            "rusage": self.rusage(),
+        }
+
+    def on_before_init(self, **options: object) -> None:
+        signals.celeryd_init.send(sender=self.hostname, instance=self, conf=self.app.conf, options=options)
+
+    def on_init_blueprint(self) -> None:
+        """Send the signals for logging. Celery's own set-up would remove the handlers of the root logger."""
+        tracer = logging.getLogger("celery.app.trace")
+        tracer.setLevel(tracer.level or logging.WARNING)  # below that, it logs each result
+        about = {"loglevel": logging.root.level, "logfile": None, "format": self.app.log.format, "colorize": False}
+        self._has_own_logging = bool(signals.setup_logging.send(sender=None, **about))
+        if not self._has_own_logging:
+            signals.after_setup_logger.send(sender=None, logger=logging.root, **about)
+            about["format"] = self.app.log.task_format
+            signals.after_setup_task_logger.send(sender=None, logger=logging.getLogger("celery.task"), **about)
+
+    def _redirected(self) -> AbstractContextManager[None]:
+        """As in Celery, an application that sets up its logging alone also decides about its streams."""
+        return nullcontext() if self._has_own_logging else printing.redirected(self.app.conf)
+
+    @contextmanager
+    def _in_child(self, slot: int) -> Iterator[None]:
+        with children.as_pool_process(self.app, self.hostname, slot), self._redirected():
+            yield
+
+    async def check_start(self, lanes: LanePool) -> None:
+        """Raise StartRefused or DatabaseError if our result backend or the scheduler cannot work. Safe to cancel."""
+        if self._beat is not None:
+            await self._beat.check_start(lanes)
+        if backend.is_used_by(self.app):
+            await preflight.check_tables(lanes)
+            await preflight.check_peers(self.app)
+
+    @asynccontextmanager
+    async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
+        """Run the bootsteps, remote control and the scheduler, and send the signals.
+
+        After a cancellation, what has begun runs on in its thread.
+        """
+        remote_control = self._remote_control(shutdown, settings, lanes)
+        beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
+        await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
+        try:
+            async with remote_control, self._ready(shutdown), beat:
+                with self._redirected():
+                    yield
+        finally:
+            self.app.loader.shutdown_worker()
+            await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
+            await _send(signals.worker_shutdown, sender=self)
+
+    def _remote_control(
+        self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool
+    ) -> AbstractAsyncContextManager[None]:
+        if not self.app.conf.worker_enable_remote_control:
+            return nullcontext()
+        app = self._app
+        count_waiting = partial(counting.count_in_worker, app, settings)
+        node = Node(self.consumer, tasks_of(app).gate.active, count_waiting)
+        # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
+        listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
+        return listener.listening()
+
+    @asynccontextmanager
+    async def _ready(self, shutdown: Shutdown) -> AsyncIterator[None]:
+        """Send `worker_ready` now, and `worker_shutting_down` when the drain begins."""
+
+        async def tell_drain() -> None:
+            await shutdown.drain.wait()
+            await _send(signals.worker_shutting_down, sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+
+        await _send(signals.worker_ready, sender=self)
+        telling = asyncio.create_task(tell_drain(), name="receiver-celery-signals")
+        try:
+            with denied_join_result():
+                yield
+        finally:
+            shutdown.drain.set()
+            await telling
+
+
+async def _send(signal: Any, **about: object) -> None:
+    """A receiver may block, and may use Django's ORM."""
+    if signal.receivers:
+        await asyncio.to_thread(fresh_connections()(signal.send), **about)
+
+
+def _node_name(given: str | None) -> str:
+    """Expand the value of --hostname. Raises InvalidConfiguration."""
+    try:
+        return str(host_format(default_nodename(given)))
+    except ValueError:
+        raise InvalidConfiguration(
+            f"--hostname (-n): {given!r} has an unknown placeholder; use %h for the host, %n for its first part, or %d"
+            " for its domain"
+        ) from None
+
+
+def _add_unknown_queues(app: App) -> None:
+    """Tell Celery of the queues in --queues that no route names."""
+    unknown = sorted(set(app.queues or ()) - app.queue_names)
+    if unknown:
+        todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
+        _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
+    queues = app.celery.amqp.queues
+    # This includes the `queue_name` of an app's task, because a call of a Celery task can name the same queue.
+    for name in sorted(set(app.queues or ()) - queues.keys()):
+        queues.add(queues.new_missing(name))
+
+
+def _check_time_limits(celery: Any) -> None:
+    """Raise InvalidConfiguration now, instead of an error in each task."""
+    for name in ("task_time_limit", "task_soft_time_limit"):
+        try:
+            seconds(celery.conf[name])
+        except ValueError:
+            raise InvalidConfiguration(f"Celery's {name} must be a number of seconds") from None
+
+
+def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, str]]:
+    """Yield each setting that has no effect here, with what to do."""
+    conf = celery.conf
+    for name in ("worker_send_task_events", "task_send_sent_event"):
+        if conf[name]:
+            yield name, "use the dashboard and metrics"
+    if not forks and ("gevent" in pool or "eventlet" in pool):
+        yield "worker_pool", "tasks run in threads instead"
+    timed = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
+    if not forks and (timed or conf.task_time_limit or conf.task_soft_time_limit):
+        yield "time limits", "they need the prefork pool, or --processes"
+    if bodies := sorted(task.name for task in timed if is_exactly_once(task)):
+        yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
+    if steps := bootsteps.left_out(celery):
+        todo = "require only the worker's timer or the consumer's connection, or use worker_ready and worker_shutdown"
+        yield f"bootsteps {', '.join(steps)}", todo
+    if conf.worker_direct:
+        yield "worker_direct", "give each process a queue of its own with --queues"
+    if encrypted.has_tasks(celery) and not (backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend)):
+        yield "encryption of results", "use receiver.celery:Backend, because yours stores them as they are"
+    yield from transactional.advice(celery)

@@ -1,0 +1,6 @@
+"""The parts of the settings that senders and help texts also need. `receiver.settings` reads and checks all of them.
+
+names       the receiver's default name, and the variable of its DSN
+logins      which DSN gets its user and password from Django's backend
+retention   how long tasks are kept, and how a person writes that
+"""

@@ -1,0 +1,39 @@
+"""Which DSN stands for a database of Django, whose backend gives each new connection its user and password.
+
+Settings are passed on as variables, but the backend's password must be in none: it may be a token that expires, and
+every child process would inherit it. So the DSN only has what DATABASES has, and its text leads to the backend.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.dsn import DSN
+from orbit.runtime.settings import Environment
+from receiver.config.names import DSN_VARIABLE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+BACKEND: Final = "Django's database backend"
+
+_backends: Final[dict[str, Callable[[], str]]] = {}
+
+
+def use_backend(text: str, ask: Callable[[], str]) -> None:
+    """Let connections with this DSN call `ask`, which is like `again` of `DSN.parse`."""
+    _backends[text] = ask
+
+
+def has_backend(variables: Mapping[str, str]) -> bool:
+    """Return whether only this process knows how to log in with the DSN in these variables."""
+    return variables.get(DSN_VARIABLE) in _backends
+
+
+def load_dsn(variables: Mapping[str, str]) -> DSN:
+    """Read the DSN of the receiver's database. It must contain a database name. Raises SettingsError and InvalidDSN."""
+    environment = Environment(variables)
+    text = environment.secret(DSN_VARIABLE)
+    if has_backend(variables):
+        return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND)
+    return DSN.parse(text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))

@@ -1,0 +1,11 @@
+"""The receiver's tables: their definitions, statements and rows.
+
+schema                all tables as SQLAlchemy Core
+access                helpers for SQL: read rows, page through them, and try again
+event_sql, view_sql   the SQL of the inbox and of the views, apart from the store's transaction
+body                  the text of a stored event, whole or pruned
+queries               read-only queries for commands and the page
+state                 the receiver's notes in `receiver_state`
+beat                  who runs Celery's scheduler, and its entries
+outbox/               the tasks that an application has committed
+"""

@@ -1,0 +1,4 @@
+"""The table `receiver_outbox`.
+
+errors   what MySQL's errors mean for the INSERT of a task
+"""

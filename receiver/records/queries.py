@@ -1,0 +1,182 @@
+"""Read-only queries for people: single rows, the newest events, and the sizes of the tables.
+
+The tables of older receivers have no index by time. There, the newest and oldest events can only be found by reading
+everything. So the server ends these queries after two seconds, and `TooLarge` says what to do. The web page repeats its
+queries, so it only runs them if the index exists or there are few rows: see `Tables.searchable`.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from orbit.mysql.errors import TOOK_TOO_LONG, DatabaseError
+from orbit.mysql.statement import Statement
+from receiver.records import event_sql, view_sql
+from receiver.records.access import Rows
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Asked, Transaction
+
+CALL_S: Final = 5.0
+FEW: Final = 10_000
+"""A table with at most this many rows can be searched at any time without an index."""
+
+_BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
+# Otherwise, the numbers can be a day old.
+_FRESH: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
+_SIZES_OF: Final = (
+    "SELECT TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES"
+    " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN"
+)
+_OF_EVENTS: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
+_OF_TASKS: Final = ("receiver_outbox", "receiver_revocations", "receiver_bodies", "receiver_control")
+_OF_FLOWS: Final = ("receiver_results", "receiver_joins", "receiver_members")
+SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS}")
+_ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS + _OF_FLOWS}")
+
+
+class TooLarge(Exception):
+    """The inbox has too many rows to search it without an index. The message has the CREATE INDEX statement."""
+
+    def __str__(self) -> str:
+        return f"the inbox is too large to search it by time; create an index: {event_sql.INDEX}"
+
+
+class StoredEvent(NamedTuple):
+    """A row of the inbox. `event` is the text of the event."""
+
+    event_id: str
+    event: str
+    sha256: str
+    applied: bool
+    accepted_at: datetime
+
+
+class View(NamedTuple):
+    """A row of the views, without its key."""
+
+    state: str
+    task_version: int
+    last_event_id: str
+    applied_events: int
+    created_at: datetime
+    updated_at: datetime
+    result: str | None
+
+
+class Size(NamedTuple):
+    """The size of a table, as MySQL estimates it."""
+
+    rows: int
+    size_bytes: int
+
+
+class Tables(NamedTuple):
+    """What is known about the tables without reading their rows. `now` is the time of the database."""
+
+    now: datetime
+    sizes: dict[str, Size]
+    indexed: bool
+
+    @property
+    def searchable(self) -> bool:
+        """Whether events can be found by time without much work."""
+        return self.indexed or self.sizes["receiver_inbox"].rows <= FEW
+
+
+class Queries:
+    """Reads the tables of one consumer and queue. All methods raise NotCommitted, and are safe to cancel."""
+
+    def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_S) -> None:
+        self._rows = Rows(lane, {"consumer_name": consumer_name, "queue_id": queue_id}, budget_s)
+
+    async def event(self, event_id: str) -> StoredEvent | None:
+        """Return an event with its result, or None if the inbox does not have it."""
+        found = await self._rows.fetch(event_sql.READ, event_ids=[event_id])
+        return _stored(found[0]) if found else None
+
+    async def events(self, event_ids: Sequence[str]) -> list[StoredEvent]:
+        """Return the stored events among these ids, oldest first, without their results.
+
+        An event keeps its result if MySQL cannot parse its text as JSON.
+        """
+        return [_stored(row) for row in await self._rows.fetch(event_sql.WITHOUT_RESULTS, event_ids=list(event_ids))]
+
+    async def view(self, task_id: str) -> View | None:
+        """Return the view of a task, or None if there is none."""
+        found = await self._rows.fetch(view_sql.READ, task_ids=[task_id])
+        return View(*found[0]) if found else None
+
+    async def keyed(self, key: str) -> list[StoredEvent]:
+        """Return the newest events with this key, and perhaps a few whose key has the same checksum.
+
+        Raises TooLarge instead of reading many rows.
+        """
+        indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
+        if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > FEW:
+            raise TooLarge
+        found = await self._search(event_sql.KEYED, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        return await self.events([event_id for (event_id,) in found])
+
+    async def newest(self, count: int) -> list[str]:
+        """Return the ids of the events that were stored last, newest first. Raises TooLarge."""
+        return [event_id for (event_id,) in await self._search(event_sql.NEWEST, count=count)]
+
+    async def older(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
+        """Return the `count` events before the position (`at`, `event_id`), newest first. Raises TooLarge."""
+        found = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
+        return (await self.events([event_id for (event_id,) in found]))[::-1]
+
+    async def stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
+        """Count the events that were stored in each period, up to a million. Raises TooLarge."""
+        asked: list[Asked] = [
+            (event_sql.STORED, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
+        ]
+        with _too_large():
+            answers = await self._rows.lane.read(lambda tx: tx.together(*asked), budget_s=self._rows.budget_s)
+        return [int(answer.rows[0][0]) for answer in answers]
+
+    async def times(self) -> tuple[datetime | None, datetime | None]:
+        """Return when the oldest and the newest event were stored; None without events. Raises TooLarge."""
+        ((oldest, newest),) = await self._search(event_sql.TIMES)
+        return oldest, newest
+
+    async def tables(self) -> Tables:
+        """Return what is known about the tables without reading their rows."""
+
+        async def work(tx: Transaction) -> Tables:
+            await tx.execute(_FRESH)
+            ((now,),) = await tx.fetch(event_sql.NOW)
+            sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
+            indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
+            return Tables(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))
+
+        return await self._rows.lane.read(work, budget_s=self._rows.budget_s)
+
+    async def _search(self, statement: Statement, **parameters: Any) -> list[tuple[Any, ...]]:
+        with _too_large():
+            return await self._rows.fetch(statement, **parameters)
+
+
+@contextmanager
+def _too_large() -> Iterator[None]:
+    """Raise TooLarge if the server has ended a query at its time limit."""
+    try:
+        yield
+    except DatabaseError as error:
+        if error.errno == TOOK_TOO_LONG:
+            raise TooLarge from None
+        raise
+
+
+def _stored(row: tuple[Any, ...]) -> StoredEvent:
+    event_id, event, sha256, applied, accepted_at = row
+    return StoredEvent(event_id, event, sha256, bool(applied), accepted_at)

@@ -1,0 +1,121 @@
+"""Named values in `receiver_state`. A `scope` has `consumer_name` and `queue_id`.
+
+The calls run in the caller's transaction, so a value commits together with the rows that it describes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.checks.tables import judge_shape, read_tables
+from orbit.protocol.json.values import format_time, parse_time
+from receiver.records.access import sql
+from receiver.records.schema import STATE_SHAPE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+
+CALL_S: Final = 10.0
+"""The time limit for a short call to the database outside the transaction that stores events."""
+
+_PRUNED_UNTIL: Final = "pruned_until"
+TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
+"""The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
+a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
+_REMOVED_UNTIL: Final = "removed_until"
+
+_SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
+_READ: Final = sql(_SELECT)
+_LOCK: Final = sql(f"{_SELECT} FOR UPDATE")
+_INSERT: Final = (
+    "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
+    " VALUES ($consumer_name, $queue_id, $name, $value, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
+)
+_WRITE: Final = sql(f"{_INSERT} value = new.value, updated_at = new.updated_at")
+_KEEP: Final = sql(f"{_INSERT} value = receiver_state.value")
+NAMED_LIKE: Final = sql(
+    "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
+    " ORDER BY name LIMIT $most"
+)
+"""Find values by a pattern for their names. An empty value counts as deleted, because the account has no DELETE."""
+_PRIVILEGES: Final = sql(
+    "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
+    " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
+)
+
+
+async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *, lock: bool = False) -> str | None:
+    """Return a value, or None. `lock` cannot lock a row that does not exist; `setdefault` can."""
+    row = await transaction.fetch_one(_LOCK if lock else _READ, {**scope, "name": name})
+    return None if row is None else str(row[0])
+
+
+async def write(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> None:
+    """Create or replace a value."""
+    await transaction.execute(_WRITE, {**scope, "name": name, "value": value})
+
+
+async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> str:
+    """Create a value unless it exists. Return the stored one, whose row is now locked."""
+    await transaction.execute(_KEEP, {**scope, "name": name, "value": value})
+    stored = await read(transaction, scope, name)
+    assert stored is not None
+    return stored
+
+
+async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
+    """Return the time up to which `prune --tasks` has removed events, or None.
+
+    The inbox no longer recognises these events as duplicates.
+
+    The time is an event's own `occurred_at`, so the clocks of the two databases need not agree.
+    """
+    text = await read(transaction, scope, _PRUNED_UNTIL)
+    return parse_time(text, _PRUNED_UNTIL) if text else None
+
+
+async def note_pruned(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+    """Move the time of `pruned_until` forward, never back."""
+    for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
+        await _move_forward(transaction, scope, name, until)
+
+
+async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
+    """Return the `occurred_at` up to which retention has removed events that Orbit had removed before, or None.
+
+    It can be later than `pruned_until`, and says nothing about an event that Orbit still has.
+    """
+    text = await read(transaction, scope, _REMOVED_UNTIL)
+    return parse_time(text, _REMOVED_UNTIL) if text else None
+
+
+async def note_removed(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+    """Move the time of `removed_until` forward, never back."""
+    await _move_forward(transaction, scope, _REMOVED_UNTIL, until)
+
+
+async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name: str, until: datetime) -> None:
+    before = await setdefault(transaction, scope, name, format_time(until))
+    if not before or parse_time(before, name) < until:
+        await write(transaction, scope, name, format_time(until))
+
+
+async def usable(lane: Lane | LanePool) -> str | None:
+    """Return why this account cannot read and write the table, or None. Raises NotCommitted. Safe to cancel."""
+    return await lane.read(obstacle, budget_s=CALL_S)
+
+
+async def obstacle(transaction: Transaction) -> str | None:
+    """Return why the transaction's account cannot read and write the table, or None."""
+    row = await transaction.fetch_one(_PRIVILEGES)
+    if row is None:
+        return "the table receiver_state is missing, or the account has no privilege on it"
+    if lacking := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
+        return f"the account lacks {', '.join(sorted(lacking))} on receiver_state"
+    found = judge_shape(STATE_SHAPE, await read_tables(transaction, STATE_SHAPE))
+    return "; ".join(map(str, found.breaking)) or None
