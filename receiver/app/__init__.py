@@ -12,6 +12,7 @@ signatures    what a task's functions take and return
 results       warns of a result that would arrive changed
 gate          keeps a revoked task from running
 misspelt      finds the settings and task options that have no effect
+tables        checks the tables of a feature
 start         what `receiver work` settles with Orbit before it starts
 worker        runs the tasks beside a receiver
 """

@@ -12,9 +12,9 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
+from receiver.app.tables import check_tables
 from receiver.celery.beat import lease, schedulers
 from receiver.celery.beat.process import Child, fork_server
-from receiver.celery.worker import preflight
 from receiver.records.beat import LEASE_S, read_lease
 from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
 
@@ -53,7 +53,7 @@ class Beat:
 
     async def check_start(self, lanes: LanePool) -> None:
         """Raise StartRefused or DatabaseError if no run could be committed. Safe to cancel."""
-        await preflight.check_tables(lanes, "--beat", (receiver_beat, receiver_outbox, receiver_state))
+        await check_tables(lanes, "--beat", (receiver_beat, receiver_outbox, receiver_state))
 
     @asynccontextmanager
     async def taking_turns(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from receiver.celery.messages.conversion import Message
-    from receiver.celery.worker.bootsteps import Consumer
 
 
 class Reply(NamedTuple):
@@ -45,7 +44,7 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
 
     def __init__(
         self,
-        consumer: Consumer,
+        consumer: Any,
         running: Callable[[], Iterable[tuple[Message, int, float]]],
         count_waiting: Callable[[str], int],
     ) -> None:

@@ -1,5 +1,7 @@
 """What only serves `exactly_once=True`, whose body runs in the transaction that stores its result.
 
+body       hands the message back, and calls the body
+answers    what the body's exception means
 quiet      decides whether anybody would hear the announcement of a body's success
 errbacks   sends an exactly_once errback that Celery would call inline
 """

@@ -8,7 +8,7 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from celery.app.routes import MapRoute, Router
 from celery.exceptions import QueueNotFound
@@ -24,12 +24,11 @@ from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.celery.messages import encrypted, envelope, steps, values
+from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
 from receiver.encryption.cipher import digests_of
 from receiver.encryption.messages import ciphertext_in, decrypted
 from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
-
-Message: TypeAlias = dict[str, Any]
 
 PAYLOAD_VERSION: Final = exactly_once.CELERY
 CARRIER: Final = "celery.other-queue"

@@ -24,7 +24,7 @@ from receiver.handler.current import CURRENT
 from receiver.handler.secrecy import SECRECY, Secrecy, within
 
 if TYPE_CHECKING:
-    from receiver.celery.messages.conversion import Message
+    from receiver.celery.messages.envelope import Message
 
 KEY_ID: Final = "key_id"
 """The member with which the reference to a large message names the key of that message."""

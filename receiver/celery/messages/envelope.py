@@ -7,10 +7,9 @@ properties. Waiting tasks rely on these defaults, so they may never change.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, TypeAlias
 
-if TYPE_CHECKING:
-    from receiver.celery.messages.conversion import Message
+Message: TypeAlias = dict[str, Any]
 
 _DEFAULT_HEADERS: Final = {
     "eta": None,

@@ -32,7 +32,6 @@ from receiver.flows.results import stored_id
 from receiver.outbox.keys import key_for
 
 if TYPE_CHECKING:
-    from receiver.celery.backend import Backend
     from receiver.celery.messages.conversion import Message
     from receiver.celery.sending.collecting import Collector
 
@@ -119,7 +118,7 @@ def finish(celery: Any, message: Message, collector: Collector, key: str) -> Non
         unlock.trace(celery, end["request"], (end["chord"], callback), work)
 
 
-def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
+def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
     members = _members(end["chord"])
     following = [callback, *(callback.options.get("chain") or ())]
     try:
@@ -139,7 +138,7 @@ def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, colle
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
 
 
-def _revoke(backend: Backend, following: Sequence[Any]) -> None:
+def _revoke(backend: Any, following: Sequence[Any]) -> None:
     """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
     for step in following:
         for request in last_tasks_of(step):
@@ -159,7 +158,7 @@ def _members(chord: str) -> list[tuple[str, str]]:
     return [(member, state) for member, _, state in rows]
 
 
-def _send(backend: Backend, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
+def _send(backend: Any, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
     """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
     try:
         metas = _successes(backend, chord, members if shape is None else list(_flat(shape)))
@@ -177,7 +176,7 @@ def _send(backend: Backend, callback: Any, chord: str, members: list[str], shape
         raise ChordError(f"Callback error: {error!r}") from error
 
 
-def _outcomes(backend: Backend, chord: str, ids: list[str], *, succeeded: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+def _outcomes(backend: Any, chord: str, ids: list[str], *, succeeded: bool) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the stored successes of these members, or their failures.
 
     A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
@@ -191,7 +190,7 @@ def _outcomes(backend: Backend, chord: str, ids: list[str], *, succeeded: bool) 
                 yield member, meta
 
 
-def _successes(backend: Backend, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
+def _successes(backend: Any, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
     """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
     metas: dict[str, Mapping[str, Any]] = {}
     size = 0
@@ -214,7 +213,7 @@ def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[An
     return [_filled(one, metas) if isinstance(one, list) else metas[one]["result"] for one in shape]
 
 
-def _failure_of(backend: Backend, chord: str, failed: list[str]) -> ChordError:
+def _failure_of(backend: Any, chord: str, failed: list[str]) -> ChordError:
     """Return the error that Celery's own backends make of the first member that has failed."""
     for _, meta in _outcomes(backend, chord, failed[:1], succeeded=False):
         error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")

@@ -1,5 +1,8 @@
 """What happens in a worker's slot.
 
-announcing   tells Celery of the ends that its tracer has not seen
-bodies       reads a large message again, where its task runs
+handlers       the steps of a run, from its payload to its result
+execution      calls the task with its time limits
+announcing     sends and reports the task that tells Celery of an end which its tracer has not seen
+announcement   runs Celery's code for such an end
+bodies         reads a large message again, where its task runs
 """

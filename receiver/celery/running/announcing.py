@@ -13,9 +13,9 @@ from receiver.celery.messages import large, values
 from receiver.celery.messages.conversion import PAYLOAD_VERSION, announcement, for_backend, queue_of
 from receiver.celery.results import chords, packing
 from receiver.celery.results.reporting import with_end
+from receiver.celery.running.announcement import Announcement
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.collecting import Collector
-from receiver.celery.tracer.run import Run
 from receiver.flows.chords import join_id_of
 from receiver.flows.decision import State
 from receiver.flows.end import result_with
@@ -72,7 +72,8 @@ def run_with_backend(task: Any, message: Message, context: TaskContext) -> objec
 
     def announce() -> None:
         # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
-        Run(task, message).announce_with_backend(end, end.get("key") or context.key or context.task_id, collector)
+        key = end.get("key") or context.key or context.task_id
+        Announcement(task, message).announce_with_backend(end, key, collector)
 
     return with_end(announce, collector, message["headers"], context)
 

@@ -29,6 +29,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
+from receiver.app.tables import check_tables
 from receiver.celery import backend
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control import counting
@@ -167,7 +168,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         if self._beat is not None:
             await self._beat.check_start(lanes)
         if backend.is_used_by(self.app):
-            await preflight.check_tables(lanes)
+            await check_tables(lanes, "the result backend", preflight.TABLES)
             await preflight.check_peers(self.app)
 
     @asynccontextmanager

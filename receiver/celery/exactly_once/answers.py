@@ -1,0 +1,63 @@
+"""What the exception of a body means by Celery's rules."""
+
+from __future__ import annotations
+
+import traceback
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from celery import Task
+from celery.exceptions import Ignore, Reject, Retry
+from celery.utils.time import maybe_make_aware
+
+from receiver.celery.failures import REQUEUE_PAUSE_S, end_of
+from receiver.celery.messages import encrypted
+from receiver.handler.guard import NotAllowed
+from receiver.inbox.attempts import GivingUp, Retrying
+
+_OTHER_ARGUMENTS: Final = (
+    "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"
+)
+
+
+def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
+    """Return what the receiver gets for a body's exception. Call it while the task has its request.
+
+    An exception for which the task has no rule stays as it is, so that the result waits for a repair. So does every
+    exception unless the result is `delivered`, because only a delivery counts tries.
+    """
+    if isinstance(error, Reject) and error.requeue and delivered:
+        return Retrying(error, REQUEUE_PAUSE_S)
+    if not isinstance(error, Retry):
+        if not (delivered and _is_final(error, task)):
+            return error
+        return GivingUp(error, encrypted.stored_end(end_of(error)) if encrypted.is_running() else end_of(error))
+    if error.sig is not None and not _has_arguments_of(error.sig, task.request):
+        return NotAllowed(_OTHER_ARGUMENTS)
+    reason = error.exc if isinstance(error.exc, Exception) else error
+    return Retrying(reason, _delay_s(error.when, task)) if delivered else reason
+
+
+def _has_arguments_of(signature: Any, request: Any) -> bool:
+    return (tuple(signature.args), signature.kwargs) == (tuple(request.args), request.kwargs)
+
+
+def _delay_s(when: float | datetime | None, task: Any) -> float:
+    if isinstance(when, datetime):
+        return float((maybe_make_aware(when, task.app.timezone) - datetime.now(UTC)).total_seconds())
+    return float(when or 0)
+
+
+def _is_final(error: Exception, task: Any) -> bool:
+    """Whether the task has declared that this exception ends it."""
+    # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It also raises for
+    # another task that the body has called as a function.
+    from_retry = any(
+        frame.f_code is Task.retry.__code__ and frame.f_locals["self"].name == task.name
+        for frame, _ in traceback.walk_tb(error.__traceback__)
+    )
+    if isinstance(error, Ignore):
+        return False
+    if isinstance(error, Reject):
+        return not (error.requeue or from_retry)  # `retry` raises it if it cannot send
+    return from_retry or isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ())))

@@ -1,0 +1,172 @@
+"""A worker hands the message back, and the receiver then calls the body in its transaction."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from celery import group, states
+from celery.app import trace
+from celery.exceptions import Ignore
+from kombu.exceptions import EncodeError
+
+from orbit.sdk.errors import InvalidRequest
+from receiver.app import exactly_once
+from receiver.celery.exactly_once import answers, errbacks, quiet
+from receiver.celery.messages import values
+from receiver.celery.messages.conversion import (
+    MAPS,
+    Message,
+    announcement,
+    body_in,
+    body_mark,
+    for_backend,
+)
+from receiver.celery.results import packing
+from receiver.celery.sending import collecting, writing
+from receiver.celery.sending.collecting import Collector
+from receiver.celery.sending.writing import holding_successors
+from receiver.celery.tracer.run import COMMITTED, Run
+from receiver.handler.router import NoRoute
+from receiver.inbox.attempts import Retrying, attempt_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from msgspec import Raw
+
+    from orbit.protocol.events.event import Event
+    from receiver.handler.transaction import SyncTransaction
+
+
+def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
+    """Return the worker's result. `needs_value` says whether the backend or a step gets the body's value."""
+    commits_end = collecting.current() is not None
+    is_quiet = (commits_end or not needs_value) and not quiet.has_listeners(task)
+    return exactly_once.hand_back(task_id, body_mark(message, commits_end=commits_end), payload, quiet=is_quiet)
+
+
+def call(celery: Any, task: Any, message: Message, tx: SyncTransaction, event: Event, *, has_our_backend: bool) -> None:
+    """Call the body, and write what follows from it. Raises the `answer_to` its exception."""
+    run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
+    if (called := body_in(celery, message)) is None:
+        raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
+    more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
+    execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.is_quiet(event)
+    # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
+    is_meant_to_commit_end = exactly_once.versions_in(event) == exactly_once.CELERY_WITH_END
+    try:
+        if is_meant_to_commit_end and has_our_backend:
+            collector = Collector(event.task_id, message["headers"]["id"])
+            with run.collecting_body(event.key or event.task_id, collector):
+                end = execute(is_quiet=is_quiet)
+            _commit_with_body(tx, event, collector)
+            if end:
+                writing.write(for_backend(announcement(message, **end, **{COMMITTED: True}), message["queue"]))
+        elif end := execute(is_quiet=is_quiet and not (is_meant_to_commit_end and run.needs_value)):
+            writing.write(announcement(message, **end))
+    except (EncodeError, InvalidRequest) as error:
+        # A value that cannot be announced counts as the body's exception.
+        raise answers.answer_to(error, task, delivered=attempt > 0) from None
+
+
+def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -> None:
+    from receiver.flows.conclusion import add_end  # a process that only defines tasks needs no lane
+    from receiver.handler.transaction import call_of
+
+    end, before = packing.unbounded(collector)
+    for writes in before:
+        writing.write_row(None, writes)
+    if not collector.is_empty:
+        add_end(call_of(tx).dbapi.transaction, event, end)
+
+
+class _BodyRun(Run):
+    def execute_body(
+        self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
+    ) -> dict[str, Any] | None:
+        """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
+
+        The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
+        `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`. While an end is
+        collected, the state and the next steps become a part of it.
+        """
+        task = self._task
+        self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
+        function = partial(_map, task, partial(called, **more)) if task.name in MAPS else partial(task, **more)
+
+        def body(*args: object, **kwargs: object) -> NoReturn:
+            try:
+                task.before_start(*self._arguments[:3])
+                value = function(*errbacks.arguments_for(task, self._context, args), **kwargs)
+                if collecting.current() is not None:
+                    self._continue_with(value)
+            except Exception as error:  # noqa: BLE001 - raised below
+                answer = answers.answer_to(error, task, delivered=attempt > 0)
+                if isinstance(answer, Retrying):  # for `on_retry` and its signal; a stored state would be rolled back
+                    trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
+                raise _Ended(None, answer) from None
+            raise _Ended(value, None)
+
+        began = time.monotonic()
+        # An exception drops the successors, and so the message of a retry.
+        with self._passing_on(), holding_successors(self._context):
+            try:
+                self._trace(body, eager=True)
+            except _Ended as ended:
+                value, error = ended.args
+            if isinstance(error, Ignore):
+                return None
+            if error is not None:
+                raise error
+        if is_quiet:
+            quiet.log_after_commit(self._request, value, time.monotonic() - began)
+            return None
+        return self._end_with(value)
+
+    def collecting_body(self, key: str, collector: Collector) -> AbstractContextManager[object]:
+        """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
+        stack = ExitStack()
+        stack.enter_context(collecting.into(collector))
+        stack.enter_context(self._following(key, collector.task_id))
+        return stack
+
+    def _continue_with(self, value: object) -> None:
+        """Do what the tracer does with a value before it calls the hooks, which must wait for the COMMIT.
+
+        The tracer cannot be stopped between the two without sending `task_postrun` with a success.
+        """
+        task, request = self._task, self._task.request
+        priority = request.delivery_info.get("priority") if task.app.conf.task_inherit_parent_priority else None
+        options = {"parent_id": request.id, "root_id": request.root_id or request.id, "priority": priority}
+        links = [task.app.signature(one) for one in request.callbacks or ()]
+        if len(links) > 1:  # the tracer sends those that are no groups as one more group
+            others = [one for one in links if not isinstance(one, group)]
+            links = [one for one in links if isinstance(one, group)] + ([group(others, app=task.app)] if others else [])
+        for link in links:
+            link.apply_async((value,), **options)
+        if request.chain:
+            task.app.signature(request.chain[-1]).apply_async((value,), chain=request.chain[:-1], **options)
+        task.backend.mark_as_done(request.id, value, request, self._stores)
+
+    def _end_with(self, value: object) -> dict[str, Any]:
+        """Return the `end` that announces a success. Raises EncodeError."""
+        app, context = self._task.app, self._context
+        following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
+        serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
+        is_stored = self._stores or bool(context.get("chord"))
+        return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
+
+
+def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
+    """Do the work of one of `MAPS`, whose own code could not pass `tx`. The keywords are those of its message."""
+    if mapping.name == "celery.map":
+        return [function(item) for item in it]
+    return [function(*item) for item in it]
+
+
+class _Ended(BaseException):
+    """Leaves the tracer with a body's value and exception, before it can tell anybody."""

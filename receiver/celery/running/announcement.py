@@ -1,0 +1,94 @@
+"""Run the hooks, signals and next steps for an end that Celery's tracer has not seen."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from celery import states
+from celery.app.task import Context
+from celery.exceptions import Reject, WorkerLostError
+from celery.worker.state import revoked
+from kombu.exceptions import EncodeError
+
+from orbit.sdk.runner.handlers import Withdrawn
+from receiver.celery import failures
+from receiver.celery.messages import steps, values
+from receiver.celery.sending import collecting
+from receiver.celery.tracer.run import COMMITTED, Run
+from receiver.flows.results import stored_id
+from receiver.outbox.revocations import REVOKED
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.celery.sending.collecting import Collector
+
+_NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
+"""Stands for Celery's pool when the task's process is already gone."""
+
+
+class Announcement(Run):
+    """A run that does not call its task."""
+
+    def announce(self, end: Mapping[str, Any]) -> None:
+        """Tell the result backend, the callbacks and the signals how the task has ended."""
+        with self._passing_on():
+            self._announce(end, known={states.SUCCESS, states.FAILURE})
+
+    def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: Collector) -> None:
+        """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
+        if end.get(COMMITTED):
+            self._context.update(callbacks=None, chain=None, chord=None)
+        steps.name_all(self._task.app, self._context, steps.lineage_of(self._message, key).for_links)
+        with self._following(key, collector.task_id), self._passing_on(end.get("key")):
+            self._announce(end, known={states.SUCCESS})
+        if end.get(COMMITTED) and self._stores:  # with `ignore_result`, only a hook can have stored a state
+            collector.states.pop(stored_id(self._request.id), None)
+
+    def _announce(self, end: Mapping[str, Any], *, known: Collection[str]) -> None:
+        """A failure is not announced if the task has one of the `known` states."""
+        task, request = self._task, self._request
+        if end["state"] == "SUCCEEDED":
+            self._succeed(values.value_in(end, task.app.conf))
+        elif self._stores and self._stored_state() in known:
+            # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
+            # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
+            if collecting.current() is not None and self._context.get("chord"):
+                task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
+        elif "error" in end:
+            error = failures.error_in(end, task)
+            if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
+                self._fail(error)
+            else:
+                self._trace(partial(_raise, error), propagate=False)
+        elif "signal" in end:
+            request.time_start = time.time()  # or Celery would wait until the task begins
+            request.terminate(_NO_POOL, end["signal"])
+        elif end["state"] == "CANCELLED" or end["code"] == REVOKED:
+            revoked.add(request.id)
+            with suppress(Withdrawn):
+                self.receive()
+        elif end["code"] == "EXECUTION_DEADLINE":
+            request.on_timeout(False, self._hard_s)
+        else:
+            self._fail(_lost(end))
+
+    def _succeed(self, value: object) -> None:
+        try:
+            self._trace(lambda *_, **__: value)
+        except EncodeError as error:  # a next step cannot take the value, so Celery fails the task
+            self._trace(partial(_raise, error), propagate=False)
+
+
+def _lost(end: Mapping[str, Any]) -> Exception:
+    error: Exception = WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")
+    return error
+
+
+def _raise(error: Exception, /, *_: object, **__: object) -> NoReturn:
+    raise error

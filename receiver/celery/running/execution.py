@@ -1,0 +1,97 @@
+"""Call a task with its time limits, and say what its end means to Orbit."""
+
+from __future__ import annotations
+
+import os
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import states
+from celery.app import trace
+from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded
+
+from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
+from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
+from receiver.app.retries import DeclaredFailure
+from receiver.celery import failures
+from receiver.celery.exactly_once import errbacks
+from receiver.celery.messages import first_sent, steps
+from receiver.celery.messages.conversion import submission
+from receiver.celery.sending import collecting
+from receiver.celery.sending.writing import holding_successors, rows_of, write
+from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, Run, seconds
+
+if TYPE_CHECKING:
+    from orbit.sdk.runner.handlers import TaskContext
+
+_REQUEUES_AT_ONCE: Final = 10
+
+
+class Execution(Run):
+    """A run of an ordinary task."""
+
+    def execute(self, context: TaskContext) -> object:
+        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
+        task, request, conf = self._task, self._request, self._task.app.conf
+        soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
+        request.on_accepted(os.getpid(), time.monotonic())
+        args = errbacks.arguments_for(task, self._context, request.args)  # a deploy can have removed exactly_once
+        key = context.key or context.task_id
+        lineage = steps.lineage_of(self._message, key)
+        following = partial(self._following, key, context.task_id)
+        if collecting.current() is not None:
+            steps.name_all(task.app, self._context, lineage.for_links)
+        try:
+            with (
+                following(),
+                self._passing_on(context.key),
+                holding_successors(self._context) as successors,
+                time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
+            ):
+                value, info, runtime, text = trace.trace_task(task, request.id, args, request.kwargs, self._context)
+        except TimeLimitReached as error:
+            with following():  # it calls the errbacks
+                request.on_timeout(False, self._hard_s)
+            exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
+            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.details_of(exceeded)) from None
+        if not info:
+            request.on_success((False, text, runtime))
+            return value
+        with following():
+            request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
+        if info.state == states.REJECTED and self._requeue:
+            with following(), self._passing_on(context.key):
+                self._send_again(lineage)
+            raise Withdrawn(REQUEUED, failures.details_of(info.retval))
+        if info.state == states.FAILURE and value.internal and collecting.after_end() is None:
+            if successors:  # they go on with the work, so a person's retry would double it
+                raise Withdrawn(RETRIED, failures.details_of(info.retval))
+            raise info.retval  # outside of the body, as in the result backend, so the work may be done
+        with following():
+            end = self._end_after(info.state, info.retval)
+        raise end
+
+    def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
+        """Return what a task's exception means to Orbit. `state` is that of the tracer."""
+        if state == states.IGNORED:
+            return Withdrawn(IGNORED)
+        if state == states.RETRY:
+            return Withdrawn(RETRIED, failures.details_of(error.exc if isinstance(error.exc, Exception) else error))
+        failure = DeclaredFailure(error, retryable=self._requeue)
+        failure.details = failures.details_of(error)
+        if state == states.REJECTED and self._stores and self._stored_state() not in states.READY_STATES:
+            self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
+        return failure
+
+    def _send_again(self, lineage: steps.Lineage) -> None:
+        """Send a rejected message as a new task, because the attempts of one task would come to an end."""
+        count = self._message.get(steps.REQUEUES, 0) + 1
+        sent = first_sent.members_for(self._message["headers"], self._request.id)
+        again = submission(self._task.app, self._message | {steps.REQUEUES: count, **sent, **lineage.as_members()})
+        pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
+        again = again._replace(options=again.options | {"not_before": None, "delay_s": pause_s})
+        if (collector := collecting.current()) is None:
+            write(again)
+        else:
+            collector.add(again, rows_of(again), self._message["headers"])

@@ -1,0 +1,149 @@
+"""The functions that a worker calls for Celery's messages. `Handlers.run` has the steps of a run."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Raw
+
+from orbit.protocol.limits import Limits
+from orbit.runtime.logs import get_logger
+from orbit.runtime.task_logs import enter_task
+from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
+from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app import exactly_once
+from receiver.celery import backend
+from receiver.celery.exactly_once import body, errbacks
+from receiver.celery.messages import encrypted
+from receiver.celery.messages.conversion import (
+    ANNOUNCE,
+    body_in,
+    message_in,
+)
+from receiver.celery.other_backends import django_results
+from receiver.celery.other_backends.reporting import without_end
+from receiver.celery.results import packing
+from receiver.celery.results.reporting import with_end
+from receiver.celery.running import announcing
+from receiver.celery.running.announcement import Announcement
+from receiver.celery.running.execution import Execution
+from receiver.celery.sending import outages, revoking
+from receiver.celery.sending.collecting import Collector
+from receiver.encryption.cipher import RESTORE_KEY, Damaged, KeyMissing, length_for
+from receiver.handler.origin import ORIGIN, Origin
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit.protocol.events.event import Event
+    from receiver.celery.messages.conversion import Message
+    from receiver.handler.transaction import SyncTransaction
+
+KEY_MISSING: Final = "KEY_MISSING"
+
+_LIMITS: Final = Limits()
+
+_log: Final = get_logger(__name__)
+
+
+class Handlers:
+    """The handlers for one Celery app. `keeps_value` names the tasks whose values a result function needs."""
+
+    def __init__(self, celery: Any) -> None:
+        self._celery = celery
+        self._has_backend = backend.is_used_by(celery)
+        self.keeps_value: set[str] = set()
+
+    def run(self, payload: Raw, context: TaskContext) -> object:
+        """Run a message that the gate has let through, and return the result for Orbit."""
+        message = self._message_in(payload)
+        task, headers = self._task_of(message), message["headers"]
+        keeps_value = task.name in self.keeps_value
+
+        def work() -> object:
+            # With a rate limit, an earlier attempt may only have come before its turn.
+            redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
+            execution = Execution(task, message, redelivered=redelivered)
+            execution.receive()
+            if body_in(self._celery, message) is not None:  # only now, because a run checks the content type
+                return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
+            value = execution.execute(context)
+            return value if keeps_value else _if_it_fits(task, value)
+
+        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
+            if not self.has_our_backend(task):
+                return without_end(work, context.task_id)
+            collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
+            return with_end(work, collector, headers, context, keeps_value=keeps_value)
+
+    def run_body(self, tx: SyncTransaction, event: Event) -> None:
+        """Run the `exactly_once` body of a message that `run` has handed back."""
+        enter_task(event.task_id, event.handler, event.labels)
+        message = encrypted.as_defined(self._celery, message_in(exactly_once.payload_in(event)))
+        with encrypted.running(message):
+            task = self._task_of(message)
+            body.call(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
+
+    def announce(self, payload: Raw, context: TaskContext) -> object:
+        """Tell Celery of an end that its tracer has not seen."""
+        message = self._message_in(payload)
+        ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
+        task = self._task_of(message)
+        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
+            if self.has_our_backend(task):
+                return announcing.run_with_backend(task, message, context)
+            Announcement(task, message).announce(message["end"])
+        return None
+
+    def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
+        """Run the task of a chord, or one that carries a part of an end."""
+        message = self._message_in(payload)
+        with outages.in_task(context), encrypted.running(message), _needing_keys():
+            return announcing.run_for_any_worker(self._celery, message, context)
+
+    def announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
+        """Tell the result backend which tasks were revoked."""
+        with _waiting_for_mysql(self._celery.backend, context):
+            revoking.tell_backend(self._celery, notice)
+
+    def has_our_backend(self, task: Any) -> bool:
+        """A task can have another result backend than its app."""
+        return self._has_backend and isinstance(task.backend, backend.Backend)
+
+    def _message_in(self, payload: Raw) -> Message:
+        """Raises WorkerFailure."""
+        with _needing_keys():
+            return encrypted.as_defined(self._celery, message_in(bytes(payload)))
+
+    def _task_of(self, message: Message) -> Any:
+        if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
+            raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
+        errbacks.intercept(task.backend)  # for each run, because each thread has its own backend
+        return task
+
+
+def _if_it_fits(task: Any, value: object) -> Raw | None:
+    """Celery allows any value, and Orbit only keeps this copy for the pages."""
+    with suppress(Unfit, TooLarge):
+        if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
+            copy = Raw(text.encode())
+            return None if encrypted.is_running() and length_for(len(copy)) > packing.ROOM else copy
+    return None
+
+
+@contextmanager
+def _needing_keys() -> Iterator[None]:
+    """For a block that has no effect. A task's version names one key, but the task of a chord can need others."""
+    try:
+        yield
+    except KeyMissing as error:
+        _log.error("encryption key missing", reason=str(error), todo=RESTORE_KEY)
+        raise WorkerFailure(KEY_MISSING, retryable=True, details={"reason": str(error)}) from None
+    except Damaged as error:
+        raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None
+
+
+def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
+    django_results.let_wait(result_backend)
+    return outages.in_task(context)
