@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
+
+_NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
 _DRIVERS_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
@@ -49,6 +53,15 @@ class Rows:
         read = partial(self.lane.read, lambda tx: tx.fetch(statement, values), budget_s=self.budget_s)
         return await again(read, self.tries)
 
+    async def fetch_if_migrated(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
+        """Like `fetch`, but a table that is missing or hidden from the account has no rows."""
+        return await if_migrated(self.fetch(statement, **given)) or []
+
+    async def now(self) -> datetime:
+        """Return the time by the database's clock."""
+        found: datetime = (await self.fetch(_NOW))[0][0]
+        return found
+
     async def pages(self, statement: Statement, most: int, **given: Parameter) -> AsyncIterator[list[tuple[Any, ...]]]:
         """Run a SELECT with `$after` and `$most`, ordered by its first column, until it has no more rows."""
         after = ""
@@ -57,6 +70,15 @@ class Rows:
             if len(rows) < most:
                 return
             after = rows[-1][0]
+
+
+async def keyset_pages(
+    fetch: Callable[..., Awaitable[list[tuple[Any, ...]]]], **position: Parameter
+) -> AsyncIterator[list[tuple[Any, ...]]]:
+    """Page through a SELECT that is ordered by its first columns. `position` has a parameter for each, in order."""
+    while rows := await fetch(**position):
+        position = dict(zip(position, rows[-1], strict=False))
+        yield rows
 
 
 async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False) -> T:
