@@ -14,11 +14,11 @@ from orbit.sdk import OrbitError
 from receiver.app.extension import StartRefused
 from receiver.embedded.child import EmbeddedFailed
 from receiver.explanations import sentence as sentence  # noqa: PLC0414 - exported
+from receiver.records.migrate import MigrationRefused
 from receiver.records.queries import TooLarge
 from receiver.repair import RepairRefused
 from receiver.setup.binding import BindingRefused
 from receiver.setup.install import InstallRefused
-from receiver.setup.migrate import MigrationRefused
 from receiver.setup.startup import DatabaseRefused
 
 _EXPECTED: Final = (

@@ -10,9 +10,9 @@ import click
 from orbit.runtime.output import write_lines
 from receiver.commands.run import errors_end_the_command, read_settings, run, say
 from receiver.embedded import install
+from receiver.records.migrate import migrate
 from receiver.settings import DEFAULT_NAME, load, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
-from receiver.setup.migrate import migrate
 from receiver.setup.subscribe import other_names, subscribe, window_advice
 
 if TYPE_CHECKING:

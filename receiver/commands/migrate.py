@@ -7,9 +7,9 @@ import os
 from orbit.runtime.output import write_lines
 from receiver.commands.run import FAILURE, errors_end_the_command, read_settings, run, say
 from receiver.embedded import install as embedded
+from receiver.records.migrate import STEPS
+from receiver.records.migrate import migrate as run_steps
 from receiver.settings import load_dsn, warn_of_exposure
-from receiver.setup.migrate import STEPS
-from receiver.setup.migrate import migrate as run_steps
 
 
 def migrate(*, check: bool) -> None:

@@ -9,9 +9,9 @@ from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
 from receiver.django.installed import alias
+from receiver.records.dialect import ddl_for
+from receiver.records.migrate import STEPS
 from receiver.records.schema import ddl
-from receiver.setup.dialect import ddl_for
-from receiver.setup.migrate import STEPS
 
 
 def create_tables(version: int, _apps: Any, editor: Any) -> None:

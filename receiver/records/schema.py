@@ -1,4 +1,4 @@
-"""The tables as SQLAlchemy Core: the two of `schema.sql`, and those of `receiver.setup.migrate`.
+"""The tables as SQLAlchemy Core: the two of `schema.sql`, and those of `receiver.records.migrate`.
 
 Users create tables from `metadata`, so it is complete, with the comments. A test compares it with the SQL in a real
 database. A table that is added to it is also known to `include_name` and to the checks of `receiver init`.

@@ -8,9 +8,9 @@ from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.records.access import Rows, sql
+from receiver.records.migrate import STEPS, define
 from receiver.records.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
 from receiver.records.state import CALL_S
-from receiver.setup.migrate import STEPS, define
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

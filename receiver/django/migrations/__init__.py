@@ -1,1 +1,1 @@
-"""One migration for each release that has added a step to `receiver.setup.migrate`."""
+"""One migration for each release that has added a step to `receiver.records.migrate`."""

@@ -21,6 +21,7 @@ from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.records import event_sql, view_sql
+from receiver.records.migrate import migrate
 from receiver.records.schema import ddl
 from receiver.repair.prune.prune import Pruner
 from receiver.repair.reprocess.index import Index
@@ -28,7 +29,6 @@ from receiver.repair.reprocess.run import Run
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume
 from receiver.setup.admission import Refusal
-from receiver.setup.migrate import migrate
 from receiver.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import NAME

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
+from receiver.records import migrate
+from receiver.records.migrate import STEPS, Step
 from receiver.repair.prune import prune, removal
 from receiver.settings import load_dsn
-from receiver.setup import migrate
-from receiver.setup.migrate import STEPS, Step
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE
 

@@ -11,10 +11,10 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
+from receiver.records import migrate as module
+from receiver.records.migrate import STEPS, MigrationRefused, Step, migrate
 from receiver.records.schema import ddl
-from receiver.setup import migrate as module
 from receiver.setup.install import init
-from receiver.setup.migrate import STEPS, MigrationRefused, Step, migrate
 from tests.support.database import admin
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.interrupted import MORE

@@ -26,6 +26,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.records.access import sql
+from receiver.records.dialect import ddl_for
 from receiver.records.schema import (
     BEAT_SHAPE,
     BODIES_SHAPE,
@@ -41,7 +42,6 @@ from receiver.records.schema import (
     STATE_SHAPE,
     receiver_quarantine,
 )
-from receiver.setup.dialect import ddl_for
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -81,7 +81,7 @@ class Step(NamedTuple):
 
 def _read(name: str) -> Statement:
     """Return the statement of a file in this folder."""
-    text = resources.files("receiver.setup").joinpath(name).read_text(encoding="utf-8")
+    text = resources.files("receiver.records").joinpath("migrations", name).read_text(encoding="utf-8")
     lines = [line for line in text.splitlines() if not line.startswith("--")]
     return Statement("\n".join(lines).strip().removesuffix(";").replace("%", "%%"))
 
