@@ -1,5 +1,4 @@
 """Check the tables of a feature before a worker takes a task."""
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -7,8 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
-from orbit.mysql.statement import Statement
 from receiver.app.extension import StartRefused
+from receiver.records.privileges import write_nothing
 from receiver.records.state import CALL_S
 
 if TYPE_CHECKING:
@@ -17,7 +16,6 @@ if TYPE_CHECKING:
     from sqlalchemy import Table
 
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Transaction
 
 
 async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -> None:
@@ -28,7 +26,7 @@ async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -
     missing, denied = [], []
     for table in tables:
         try:
-            await lanes.run(partial(_use_without_rows, table), budget_s=CALL_S)
+            await lanes.run(partial(write_nothing, table), budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno == NO_SUCH_TABLE:
                 missing.append(table.name)
@@ -46,13 +44,3 @@ async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -
             f"{feature} needs {', '.join(missing)}, which the database lacks; run `receiver migrate` or"
             " Django's migrate"
         )
-
-
-async def _use_without_rows(table: Table, transaction: Transaction) -> None:
-    """MySQL checks the privileges also for a statement that finds no row."""
-    columns = ", ".join(f"`{column.name}`" for column in table.c)
-    unchanged = ", ".join(f"`{column.name}` = `{column.name}`" for column in table.c)
-    await transaction.together(
-        (Statement(f"INSERT INTO {table.name} ({columns}) SELECT {columns} FROM {table.name} WHERE FALSE"), {}),
-        (Statement(f"UPDATE {table.name} SET {unchanged} WHERE FALSE"), {}),
-    )

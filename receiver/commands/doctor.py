@@ -32,6 +32,8 @@ from receiver.embedded.child import EmbeddedFailed
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
 from receiver.records.access import Rows, if_migrated
+from receiver.records.privileges import select_nothing
+from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
 from receiver.repair.prune.needs import lacks
 from receiver.restore.fence import CREATE, UNFENCED, is_paused
@@ -57,17 +59,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
-_OUTBOX: Final = Statement("SELECT 1 FROM receiver_outbox LIMIT 1")
-_FEATURES: Final = {
-    "receiver_revocations": "revoking tasks",
-    "receiver_bodies": "large messages of Celery",
-    "receiver_control": "Celery's remote control",
-    "receiver_results": "Celery's result backend",
-    "receiver_joins": "chords and `after`",
-    "receiver_members": "chords and `after`",
-    "receiver_beat": "Celery's scheduler in the workers",
-}
-"""The tables that only one feature needs."""
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 
@@ -237,10 +228,9 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
 
 async def _features(lane: Lane) -> AsyncIterator[Check]:
     """Name the features whose tables cannot be read. That is no warning, because the application may use none."""
-    for table, feature in _FEATURES.items():
-        nothing = Statement(f"SELECT 1 FROM {table} LIMIT 0")  # noqa: S608 - a constant
-        if await if_migrated(Rows(lane, {}, CALL_S).fetch(nothing)) is None:
-            detail = f"not available, because {table} is missing, or the account may not read it"
+    for table, feature in FEATURES.items():
+        if await if_migrated(Rows(lane, {}, CALL_S).fetch(select_nothing(table.name))) is None:
+            detail = f"not available, because {table.name} is missing, or the account may not read it"
             todo = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
             yield Check(State.OK, feature, detail, todo)
 
@@ -248,7 +238,7 @@ async def _features(lane: Lane) -> AsyncIterator[Check]:
 async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
     """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
     try:
-        await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
+        await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_S)
     except DatabaseError as error:
         # With privileges on single tables, MySQL does not even tell whether the table exists.
         if error.errno != TABLE_DENIED:

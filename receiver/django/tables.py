@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from django.db import connections
@@ -10,7 +9,7 @@ from django.db.migrations.loader import MigrationLoader
 
 from receiver.django.installed import alias
 from receiver.records.dialect import ddl_for
-from receiver.records.migrate import STEPS
+from receiver.records.migrate import STEPS, table_created_by
 from receiver.records.schema import ddl
 
 
@@ -25,9 +24,7 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
         return
     present = connection.introspection.table_names()
     for sql in (*ddl(), *(step.statement.sql().decode() for step in STEPS if step.version <= version)):
-        table = re.match(r"CREATE TABLE (?:IF NOT EXISTS )?`?(\w+)", sql)
-        assert table is not None
-        if table[1] not in present:
+        if table_created_by(sql) not in present:
             editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
 
 

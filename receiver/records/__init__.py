@@ -1,6 +1,9 @@
 """The receiver's tables: their definitions, statements and rows.
 
 schema                all tables as SQLAlchemy Core
+migrate               brings the tables to this version, with the files in `migrations/`
+dialect               how the tables differ on OceanBase
+privileges            whether the account can use a table
 access                helpers for SQL: read rows, page through them, and try again
 event_sql, view_sql   the SQL of the inbox and of the views, apart from the store's transaction
 body                  the text of a stored event, whole or pruned

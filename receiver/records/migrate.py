@@ -12,7 +12,7 @@ it, on OceanBase after up to a minute.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib import resources
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -27,21 +27,7 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.records.access import sql
 from receiver.records.dialect import ddl_for
-from receiver.records.schema import (
-    BEAT_SHAPE,
-    BODIES_SHAPE,
-    CONTROL_SHAPE,
-    FENCE_SHAPE,
-    JOINS_SHAPE,
-    MEMBERS_SHAPE,
-    OUTBOX_SHAPE,
-    QUARANTINE_SHAPE,
-    RESULTS_SHAPE,
-    REVOCATIONS_SHAPE,
-    SHAPES,
-    STATE_SHAPE,
-    receiver_quarantine,
-)
+from receiver.records.schema import SHAPES, metadata, receiver_quarantine, shapes_of, statements_in
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -79,26 +65,24 @@ class Step(NamedTuple):
     shapes: Mapping[str, TableShape]
 
 
-def _read(name: str) -> Statement:
-    """Return the statement of a file in this folder."""
-    text = resources.files("receiver.records").joinpath("migrations", name).read_text(encoding="utf-8")
-    lines = [line for line in text.splitlines() if not line.startswith("--")]
-    return Statement("\n".join(lines).strip().removesuffix(";").replace("%", "%%"))
+def _read_steps() -> Iterator[Step]:
+    """Yield a step for each file in `migrations/`. Its name begins with its version, and it creates one table."""
+    for file in resources.files("receiver.records").joinpath("migrations").iterdir():
+        if named := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
+            (text,) = statements_in(file.read_text(encoding="utf-8"))
+            table = metadata.tables[table_created_by(text)]
+            statement = Statement(text.removesuffix(";").replace("%", "%%"))
+            yield Step(int(named[1]), f"create the table {table.name}", statement, shapes_of(table))
 
 
-STEPS: Final[tuple[Step, ...]] = (
-    Step(2, "create the table receiver_quarantine", _read("2-quarantine.sql"), QUARANTINE_SHAPE),
-    Step(3, "create the table receiver_state", _read("3-state.sql"), STATE_SHAPE),
-    Step(4, "create the table receiver_outbox", _read("4-outbox.sql"), OUTBOX_SHAPE),
-    Step(5, "create the table 0_receiver_fence", _read("5-fence.sql"), FENCE_SHAPE),
-    Step(6, "create the table receiver_revocations", _read("6-revocations.sql"), REVOCATIONS_SHAPE),
-    Step(7, "create the table receiver_bodies", _read("7-bodies.sql"), BODIES_SHAPE),
-    Step(8, "create the table receiver_control", _read("8-control.sql"), CONTROL_SHAPE),
-    Step(9, "create the table receiver_results", _read("9-results.sql"), RESULTS_SHAPE),
-    Step(10, "create the table receiver_joins", _read("10-joins.sql"), JOINS_SHAPE),
-    Step(11, "create the table receiver_members", _read("11-members.sql"), MEMBERS_SHAPE),
-    Step(12, "create the table receiver_beat", _read("12-beat.sql"), BEAT_SHAPE),
-)
+def table_created_by(text: str) -> str:
+    """Return the name of the table in a CREATE TABLE statement."""
+    created = re.match(r"CREATE TABLE (\w+) \(", text)
+    assert created is not None, "the statement must create a table"
+    return created[1]
+
+
+STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
 

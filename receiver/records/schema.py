@@ -1,7 +1,7 @@
 """The tables as SQLAlchemy Core: the two of `schema.sql`, and those of `receiver.records.migrate`.
 
 Users create tables from `metadata`, so it is complete, with the comments. A test compares it with the SQL in a real
-database. A table that is added to it is also known to `include_name` and to the checks of `receiver init`.
+database. A new table needs a `Table` here, a file in `migrations/`, and a migration in `receiver/django/migrations/`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import Column, Index, MetaData, String, Table, text
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TEXT, TINYINT
 
-from orbit.mysql.checks.tables import expected_shape
+from orbit.mysql.checks.tables import TableShape, expected_shape
 
 CONSUMER_NAME_LENGTH: Final = 64
 
@@ -38,8 +38,12 @@ def _id(name: str, *, comment: str, primary_key: bool = False, nullable: bool = 
     return Column(name, String(32), primary_key=primary_key, nullable=nullable, comment=comment)
 
 
+def _key(name: str, length: int, *, comment: str) -> Column[str]:
+    return Column(name, String(length), primary_key=True, nullable=False, comment=comment)
+
+
 def _consumer_name(*, comment: str) -> Column[str]:
-    return Column("consumer_name", String(CONSUMER_NAME_LENGTH), primary_key=True, nullable=False, comment=comment)
+    return _key("consumer_name", CONSUMER_NAME_LENGTH, comment=comment)
 
 
 def _time(name: str, *, comment: str, nullable: bool = False) -> Column[Any]:
@@ -105,7 +109,7 @@ receiver_state: Final = Table(
     metadata,
     _consumer_name(comment="状态所属的接收用途名称"),
     _id("queue_id", primary_key=True, comment="状态所属队列的标识"),
-    Column("name", String(128), primary_key=True, nullable=False, comment="状态项的名称"),
+    _key("name", 128, comment="状态项的名称"),
     Column("value", TEXT(), nullable=False, comment="状态项的值"),
     _time("updated_at", comment="最近一次写入的时间，数据库时钟的 UTC"),
     comment="Result Inbox, version 3",
@@ -115,7 +119,7 @@ receiver_state: Final = Table(
 receiver_outbox: Final = Table(
     "receiver_outbox",
     metadata,
-    Column("operation_key", String(128), primary_key=True, nullable=False, comment="任务的操作键"),
+    _key("operation_key", 128, comment="任务的操作键"),
     _id("queue_id", primary_key=True, comment="目标队列的标识；空串表示本库唯一有接收方的队列"),
     Column("handler", String(128), nullable=False, comment="任务要求的处理器名称"),
     Column("request", MEDIUMTEXT(), nullable=False, comment="提交请求的 JSON 原文，不含队列"),
@@ -147,14 +151,8 @@ receiver_fence: Final = Table(
 receiver_revocations: Final = Table(
     "receiver_revocations",
     metadata,
-    Column(
-        "kind",
-        String(16),
-        primary_key=True,
-        nullable=False,
-        comment="撤销依据：key（任务的操作键）、id（Celery 的任务标识）或 stamp（Celery 的标记）",
-    ),
-    Column("target", String(255), primary_key=True, nullable=False, comment="被撤销的操作键、任务标识或标记"),
+    _key("kind", 16, comment="撤销依据：key（任务的操作键）、id（Celery 的任务标识）或 stamp（Celery 的标记）"),
+    _key("target", 255, comment="被撤销的操作键、任务标识或标记"),
     _id("queue_id", primary_key=True, comment="任务所在队列的标识；空串表示本库唯一有接收方的队列"),
     Column("terminate_signal", String(16), nullable=True, comment="用来终止运行中任务的信号，不终止时为 NULL"),
     _time("revoked_at", comment="撤销的时间，数据库时钟的 UTC"),
@@ -166,9 +164,7 @@ receiver_revocations: Final = Table(
 receiver_bodies: Final = Table(
     "receiver_bodies",
     metadata,
-    Column(
-        "sha256", String(64), primary_key=True, nullable=False, comment="操作键与完整消息的 SHA-256，任务通过它引用消息"
-    ),
+    _key("sha256", 64, comment="操作键与完整消息的 SHA-256，任务通过它引用消息"),
     Column("part", INTEGER(unsigned=True), primary_key=True, nullable=False, comment="分片序号，从 0 开始"),
     Column("operation_key", String(128), nullable=False, comment="与消息一起写入发件箱的任务的操作键"),
     _id("queue_id", comment="该任务所在队列的标识；空串表示本库唯一有接收方的队列"),
@@ -198,20 +194,8 @@ receiver_control: Final = Table(
 receiver_results: Final = Table(
     "receiver_results",
     metadata,
-    Column(
-        "result_id",
-        String(128),
-        primary_key=True,
-        nullable=False,
-        comment="Celery 的任务或任务组标识；过长或含特殊字符时为其摘要",
-    ),
-    Column(
-        "part",
-        String(48),
-        primary_key=True,
-        nullable=False,
-        comment="空串表示任务的状态，group 表示任务组，其他值表示大结果的一个分片",
-    ),
+    _key("result_id", 128, comment="Celery 的任务或任务组标识；过长或含特殊字符时为其摘要"),
+    _key("part", 48, comment="空串表示任务的状态，group 表示任务组，其他值表示大结果的一个分片"),
     Column("state", String(128), nullable=False, comment="Celery 的任务状态；任务组和分片为空串"),
     Column("content", MEDIUMTEXT(), nullable=False, comment="序列化后的结果或其分片，或对分片的引用，只含 ASCII 字符"),
     _id("task_id", nullable=True, comment="最近一次写入结局的平台任务标识，尚无结局时为 NULL"),
@@ -226,13 +210,7 @@ receiver_results: Final = Table(
 receiver_joins: Final = Table(
     "receiver_joins",
     metadata,
-    Column(
-        "join_id",
-        String(192),
-        primary_key=True,
-        nullable=False,
-        comment="汇合的标识：after 加操作键与队列，或 chord 加任务组标识",
-    ),
+    _key("join_id", 192, comment="汇合的标识：after 加操作键与队列，或 chord 加任务组标识"),
     Column("operation_key", String(128), nullable=True, comment="等待中的任务在发件箱里的操作键；只知道成员时为 NULL"),
     _id("queue_id", comment="等待中的任务所在队列的标识；空串表示本库唯一有接收方的队列"),
     Column("any_end", TINYINT(1), nullable=False, comment="1 表示成员以任何结局结束即可放行，0 表示必须全部成功"),
@@ -257,14 +235,8 @@ receiver_joins: Final = Table(
 receiver_members: Final = Table(
     "receiver_members",
     metadata,
-    Column("join_id", String(192), primary_key=True, nullable=False, comment="所属汇合的标识"),
-    Column(
-        "member_id",
-        String(128),
-        primary_key=True,
-        nullable=False,
-        comment="成员的操作键，或它在 receiver_results 里的标识",
-    ),
+    _key("join_id", 192, comment="所属汇合的标识"),
+    _key("member_id", 128, comment="成员的操作键，或它在 receiver_results 里的标识"),
     Column("run", INTEGER(unsigned=True), nullable=False, comment="成员属于汇合的第几轮"),
     Column("added", TINYINT(1), nullable=False, comment="1 表示由 add_to_chord 追加，不计入汇合的各个计数"),
     Column("position", INTEGER(unsigned=True), nullable=True, comment="成员在 chord 里的位置，未知时为 NULL"),
@@ -279,7 +251,7 @@ receiver_beat: Final = Table(
     metadata,
     _consumer_name(comment="定时项所属的接收用途名称"),
     _id("queue_id", primary_key=True, comment="定时项所属队列的标识"),
-    Column("entry_id", String(64), primary_key=True, nullable=False, comment="定时项完整名称的 SHA-256，十六进制"),
+    _key("entry_id", 64, comment="定时项完整名称的 SHA-256，十六进制"),
     Column("name", String(255), nullable=False, comment="定时项用于显示的名称，不含参数"),
     Column("task", String(255), nullable=False, comment="定时项发送的 Celery 任务名称"),
     Column("schedule", String(255), nullable=False, comment="时间表的文字描述，仅用于显示"),
@@ -291,39 +263,25 @@ receiver_beat: Final = Table(
     **_OPTIONS,
 )
 
-SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
+FEATURES: Final = {
+    receiver_revocations: "revoking tasks",
+    receiver_bodies: "large messages of Celery",
+    receiver_control: "Celery's remote control",
+    receiver_results: "Celery's result backend",
+    receiver_joins: "chords and `after`",
+    receiver_members: "chords and `after`",
+    receiver_beat: "Celery's scheduler in the workers",
+}
+"""The tables that only one feature needs. `receiver doctor` names the feature if its table cannot be read."""
+
+
+def shapes_of(*tables: Table) -> dict[str, TableShape]:
+    """Return the structure that the database must have for these tables, by their names."""
+    return {table.name: expected_shape(table) for table in tables}
+
+
+SHAPES: Final = shapes_of(receiver_inbox, receiver_task_views)
 """The expected shapes of the two tables that a receiver cannot work without."""
-
-QUARANTINE_SHAPE: Final = {receiver_quarantine.name: expected_shape(receiver_quarantine)}
-"""The expected shape of the quarantine. Without this table, refused events are only logged."""
-
-STATE_SHAPE: Final = {receiver_state.name: expected_shape(receiver_state)}
-"""The expected shape of the state. Without this table, a receiver cannot be bound to its subscription."""
-
-OUTBOX_SHAPE: Final = {receiver_outbox.name: expected_shape(receiver_outbox)}
-"""The expected shape of the outbox. Only applications that submit tasks through it need this table."""
-
-FENCE_SHAPE: Final = {receiver_fence.name: expected_shape(receiver_fence)}
-"""The expected shape of the fence. Without this table, a running receiver does not notice a restore."""
-
-REVOCATIONS_SHAPE: Final = {receiver_revocations.name: expected_shape(receiver_revocations)}
-"""The expected shape of the revocations. Without this table, an application cannot revoke a task."""
-
-BODIES_SHAPE: Final = {receiver_bodies.name: expected_shape(receiver_bodies)}
-"""The expected shape of the large messages. Without this table, a message of Celery must fit into a payload."""
-
-CONTROL_SHAPE: Final = {receiver_control.name: expected_shape(receiver_control)}
-"""The expected shape of the control messages. Without this table, workers do not answer `celery inspect`."""
-
-RESULTS_SHAPE: Final = {receiver_results.name: expected_shape(receiver_results)}
-"""The expected shape of Celery's results. Only an application with our result backend needs this table."""
-
-JOINS_SHAPE: Final = {receiver_joins.name: expected_shape(receiver_joins)}
-MEMBERS_SHAPE: Final = {receiver_members.name: expected_shape(receiver_members)}
-"""The expected shapes of the joins and their members. Without these tables, no task can wait for others."""
-
-BEAT_SHAPE: Final = {receiver_beat.name: expected_shape(receiver_beat)}
-"""The expected shape of the entries of Celery's schedule. Only `receiver work --beat` needs this table."""
 
 PLATFORM_TABLES: Final = frozenset(
     {
@@ -364,5 +322,10 @@ def schema_sql() -> str:
 
 def ddl() -> tuple[str, ...]:
     """Return the statements of `schema.sql` in order, without comment lines."""
-    lines = [line for line in schema_sql().splitlines() if not line.startswith("--")]
+    return statements_in(schema_sql())
+
+
+def statements_in(script: str) -> tuple[str, ...]:
+    """Split the text of an SQL file into its statements."""
+    lines = [line for line in script.splitlines() if not line.startswith("--")]
     return tuple(part.strip() for part in "\n".join(lines).split(";\n") if part.strip())

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.protocol.json.values import format_time, parse_time
 from receiver.records.access import sql
-from receiver.records.schema import STATE_SHAPE
+from receiver.records.privileges import breaking_differences
+from receiver.records.schema import receiver_state
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -117,5 +117,4 @@ async def obstacle(transaction: Transaction) -> str | None:
         return "the table receiver_state is missing, or the account has no privilege on it"
     if lacking := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
         return f"the account lacks {', '.join(sorted(lacking))} on receiver_state"
-    found = judge_shape(STATE_SHAPE, await read_tables(transaction, STATE_SHAPE))
-    return "; ".join(map(str, found.breaking)) or None
+    return await breaking_differences(transaction, receiver_state)

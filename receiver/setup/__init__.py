@@ -1,1 +1,1 @@
-"""What comes before the first event: create and migrate the tables, subscribe, bind, and check the database."""
+"""What comes before the first event: create the tables, subscribe, bind, and check the database."""

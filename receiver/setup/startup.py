@@ -17,7 +17,8 @@ from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.records.schema import QUARANTINE_SHAPE, SHAPES
+from receiver.records.privileges import breaking_differences
+from receiver.records.schema import SHAPES, receiver_quarantine
 from receiver.records.state import CALL_S
 
 if TYPE_CHECKING:
@@ -128,5 +129,4 @@ async def check_database(transaction: Transaction, to_create: str = "") -> tuple
 
 async def check_quarantine(transaction: Transaction) -> str | None:
     """Return why refused events cannot be kept, or None. A receiver works without this table."""
-    found = judge_shape(QUARANTINE_SHAPE, await read_tables(transaction, QUARANTINE_SHAPE))
-    return "; ".join(map(str, found.breaking)) or None
+    return await breaking_differences(transaction, receiver_quarantine)
