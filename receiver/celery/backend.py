@@ -27,12 +27,12 @@ from receiver.celery.apps import celery_apps
 from receiver.celery.exactly_once import errbacks
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MESSAGE_BYTES
-from receiver.celery.results import chords, members
+from receiver.celery.results import chords, contents, members
 from receiver.celery.sending import alone, collecting
-from receiver.flows import results
-from receiver.flows.chords import NEVER_S
 from receiver.flows.end import State
-from receiver.flows.results import stored_id
+from receiver.records.joins.chords import NEVER_S
+from receiver.records.results import rows as results
+from receiver.records.results.rows import stored_id
 
 _IDS_AT_ONCE: Final = 200
 _OPEN_CHORDS_MOST: Final = 1000
@@ -108,7 +108,8 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         row = self._row(task_id, result, state, traceback, request)
         if (collector := collecting.after_end()) is None:
             running = collecting.current()
-            alone.commit(None, results.write_state(row, running.age_s if running else None))
+            age_s = running.age_s if running else None
+            alone.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
@@ -133,7 +134,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         collector = collecting.current()
         is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
         secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
-        content = results.content_of(serialized, is_encrypted=encrypted.is_state_encrypted())
+        content = contents.content_of(serialized, is_encrypted=encrypted.is_state_encrypted())
         return State(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 
     @property
@@ -200,9 +201,9 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
 
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
-        if results.has_ciphertext(content):
+        if contents.has_ciphertext(content):
             encrypted.note_decrypted()
-        meta: dict[str, Any] = self.decode_result(results.serialized_in(content))
+        meta: dict[str, Any] = self.decode_result(contents.serialized_in(content))
         return meta
 
     def _forget(self, task_id: str) -> None:
@@ -212,13 +213,13 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         alone.commit(None, [results.forget(result_id, results.TASK)])
 
     def _save_group(self, group_id: str, result: Any) -> Any:
-        content = results.content_of(self.encode({"result": result.as_tuple()}))
+        content = contents.content_of(self.encode({"result": result.as_tuple()}))
         alone.commit(None, results.write_group(stored_id(group_id), content, self._expires_s))
         return result
 
     def _restore_group(self, group_id: str) -> dict[str, Any] | None:
         for _, content in self.read(results.READ, [stored_id(group_id)], part=results.GROUP):
-            return {"result": result_from_tuple(self.decode(results.serialized_in(content))["result"], self.app)}
+            return {"result": result_from_tuple(self.decode(contents.serialized_in(content))["result"], self.app)}
         return None
 
     def _delete_group(self, group_id: str) -> None:

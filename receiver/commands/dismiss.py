@@ -10,12 +10,12 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
-from receiver.flows.decision import State
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
 from receiver.observe.stalls.cancelled import cancelled_chords
 from receiver.outbox.rows import Outbox
+from receiver.records.joins.states import State
 from receiver.records.state import CALL_S
 from receiver.restore.gone import Gone
 from receiver.settings import load_consume

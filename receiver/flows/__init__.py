@@ -9,8 +9,6 @@ decision    no I/O: the counts of a join, and when it releases its task
 joins       the transaction that counts members
 checks      makes the join of a new row with `after`, and finds the members that have ended unseen
 discards    tells joins of a task whose result a person has discarded
-chords      no I/O: the statements with which Celery's senders write a join
-results     no I/O: the rows of the result backend
 reading     for people: each task that waits, with its progress and what holds it
 repairs     a person's decisions: start a task now, give it up, or dismiss a lost chord
 """

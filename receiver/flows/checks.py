@@ -20,13 +20,13 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.flows import joins
-from receiver.flows.decision import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
 from receiver.outbox import after, successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
 from receiver.outbox.progress import Progress
 from receiver.outbox.request import NO_QUEUE
 from receiver.records.access import Rows, sql
+from receiver.records.joins.states import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -13,14 +13,17 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, proxy
 
 from orbit.mysql.rows import RepeatedRow
-from receiver.flows import chords, joins, results
-from receiver.flows.decision import AFTER, FAILED, SUCCEEDED, State, is_news
+from receiver.flows import joins
+from receiver.flows.decision import is_news
 from receiver.flows.end import carried_by, has_end
 from receiver.outbox import successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.progress import Progress
 from receiver.records.access import named, sql
+from receiver.records.joins import chords
+from receiver.records.joins.states import AFTER, FAILED, SUCCEEDED, State, join_id_of
+from receiver.records.results import rows as results
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set
@@ -119,8 +122,8 @@ class _Conclusion:
         queue_id = (ends[0][0] if ends else self.keyed[0]).queue_id
         by_key, follows = await self._read_keys(queue_id)
         reports = _chord_reports(ends)
-        closed = {chords.join_id_of(one) for _, end in ends for one in end.closed}
-        begun = {chords.join_id_of(one.id) for _, end in ends for one in end.chords}
+        closed = {join_id_of(one) for _, end in ends for one in end.closed}
+        begun = {join_id_of(one.id) for _, end in ends for one in end.chords}
         of_chords = await self._chords_to_lock(ends, reports.keys(), closed)
         if writes := [*_states_of(ends), *follows]:
             await self._tx.together(*writes)
@@ -145,8 +148,8 @@ class _Conclusion:
         self, ends: Sequence[tuple[Event, End]], reported: Set[str], closed: Set[str]
     ) -> set[str]:
         """A secondhand report can come long after its chord was removed, so it is no sign that one is missing."""
-        needed = {chords.join_id_of(one.chord) for _, end in ends for one in end.members if not one.secondhand}
-        needed.update(closed, (chords.join_id_of(one.id) for _, end in ends for one in end.chords))
+        needed = {join_id_of(one.chord) for _, end in ends for one in end.members if not one.secondhand}
+        needed.update(closed, (join_id_of(one.id) for _, end in ends for one in end.chords))
         if others := reported - needed:
             needed.update(join_id for (join_id,) in await self._tx.fetch(_EXISTING, {"ids": sorted(others)}))
         return needed
@@ -200,7 +203,7 @@ def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
         steps += [_row_of(step, event) for step in end.steps]
         for chord in end.chords:
             steps.append(_row_of(chord.step, event) | {"state": BLOCKED})
-            join = {"join_id": chords.join_id_of(chord.id), "size": chord.size}
+            join = {"join_id": join_id_of(chord.id), "size": chord.size}
             begun.append(join | {"key": chord.step.key, "queue_id": event.queue_id})
     if begun:
         yield _BEGIN_CHORDS.of(sorted(begun, key=itemgetter("join_id"))), {}
@@ -221,7 +224,7 @@ def _row_of(step: Step, event: Event) -> dict[str, Any]:
 def _chord_reports(ends: Sequence[tuple[Event, End]]) -> dict[str, dict[str, joins.Report]]:
     reports: dict[str, dict[str, joins.Report]] = defaultdict(dict)
     for member in (member for _, end in ends for member in end.members):
-        of_chord = reports[chords.join_id_of(member.chord)]
+        of_chord = reports[join_id_of(member.chord)]
         if member.succeeded or member.id not in of_chord:
             of_chord[member.id] = joins.Report(SUCCEEDED if member.succeeded else FAILED, member.position)
     return reports

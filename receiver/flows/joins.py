@@ -19,29 +19,18 @@ import msgspec
 
 from orbit.mysql.rows import RepeatedRow
 from orbit.protocol.errors import InvalidJSON
-from receiver.flows.decision import (
-    FAILED,
-    OPEN,
-    PENDING,
-    Join,
-    State,
-    counted,
-    failure_key,
-    is_news,
-    next_state,
-)
+from receiver.flows.decision import counted, failure_key, is_news, next_state
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.order import head_start_s
 from receiver.outbox.replayed import is_unchecked
 from receiver.outbox.request import task_in, valid_time
 from receiver.records.access import sql
+from receiver.records.joins.states import COLUMNS, FAILED, OPEN, PENDING, Join, State
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Written
     from orbit.mysql.transaction import Transaction
 
-COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing, state"
-"""The columns of `Join`."""
 
 MEMBERS_AT_ONCE: Final = 1000
 """One statement names at most so many members, so that it ends soon and MySQL still uses its index."""

@@ -12,11 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
-from receiver.flows import joins
 from receiver.flows.checks import LONGEST_S
-from receiver.flows.chords import join_id_of
-from receiver.flows.decision import AFTER, CHORD, FAILED, MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
-from receiver.flows.results import stored_id
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import after
 from receiver.outbox.after import BLOCKED
@@ -24,6 +20,21 @@ from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.rows import CALL_S, MOST, NAMED
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.joins.states import (
+    AFTER,
+    CHORD,
+    COLUMNS,
+    FAILED,
+    MISSING,
+    OPEN,
+    PENDING,
+    SUCCEEDED,
+    Join,
+    State,
+    id_of_after,
+    join_id_of,
+)
+from receiver.records.results.rows import stored_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -41,7 +52,7 @@ _TASK_RAISED: Final = "TASK_RAISED"
 _NO_RUN: Final = 0
 """Marks a join that is not stored."""
 _HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
-_JOIN: Final = ", ".join(f"j.{name}" for name in joins.COLUMNS.split(", "))
+_JOIN: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
 _ITS_ROW: Final = (
     "receiver_outbox AS o FORCE INDEX (PRIMARY)"
     f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{BLOCKED}'"

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
 from receiver.flows import discards, joins
-from receiver.flows.decision import CHORD, Join, State
 from receiver.flows.reading import Flows
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.rows import CALL_S
 from receiver.records.access import if_migrated, sql
+from receiver.records.joins.states import CHORD, Join, State
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

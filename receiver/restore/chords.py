@@ -15,11 +15,10 @@ from typing import TYPE_CHECKING, Final
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import with_plain_texts
 from receiver.flows import joins
-from receiver.flows.chords import join_id_of
-from receiver.flows.decision import OPEN, State
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.replayed import UNCHECKED
 from receiver.records.access import sql
+from receiver.records.joins.states import OPEN, State, join_id_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -18,7 +18,8 @@ from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
 from receiver.celery.messages import encrypted, envelope, first_sent
 from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, STORED, Submission, stored_in
-from receiver.flows.results import UNUSED_PIECES_S
+from receiver.records.bodies.parts import INSERT_PART
+from receiver.records.results.rows import UNUSED_PIECES_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,12 +34,6 @@ MISSING: Final = "MESSAGE_MISSING"
 _PAYLOAD_BYTES: Final = Limits().payload_bytes
 _PART_BYTES: Final = 256 * KIB
 """Even if every character is escaped, a part's INSERT is shorter than that of the largest payload."""
-_INSERT: Final = (
-    "INSERT INTO receiver_bodies (sha256, part, operation_key, queue_id, content, written_at)"
-    " VALUES (%(sha256)s, %(part)s, %(operation_key)s, %(queue_id)s, %(content)s,"
-    " ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(ahead_s)s SECOND))"
-    " AS new ON DUPLICATE KEY UPDATE written_at = new.written_at"
-)
 
 _SHORTENED_HEADERS: Final = ("argsrepr", "kwargsrepr")
 _SHORTENED_LENGTH: Final = 1024
@@ -86,12 +81,14 @@ def inserts_of(task: Submission, queue_id: str) -> list[Write]:
     common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
     # kombu's JSON is ASCII, so it can be cut anywhere, and no character set of a connection changes it.
     parts = (text[start : start + _PART_BYTES].decode("ascii") for start in range(0, len(text), _PART_BYTES))
-    return [(_INSERT, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
+    return [(INSERT_PART, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
 
 
 def beforehand(writes: list[Write]) -> list[Write]:
     """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
-    return [(text, {**values, "ahead_s": UNUSED_PIECES_S} if text is _INSERT else values) for text, values in writes]
+    return [
+        (text, {**values, "ahead_s": UNUSED_PIECES_S} if text is INSERT_PART else values) for text, values in writes
+    ]
 
 
 def without_arguments(reference: Mapping[str, Any]) -> Message:

@@ -1,5 +1,6 @@
 """What only serves our result backend, with which a task's outcome and next steps commit together.
 
+contents    the text in which a state is stored
 packing     makes a collected end fit into a result
 reporting   puts it into the task's report
 chords      writes a chord as a join, and sends or fails its callback

@@ -26,10 +26,11 @@ from receiver.celery.results import unlock
 from receiver.celery.results.members import fail_unreached, last_tasks_of
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.transactional import is_transactional
-from receiver.flows import chords, results
-from receiver.flows.decision import FAILED, SUCCEEDED
-from receiver.flows.results import stored_id
 from receiver.outbox.keys import key_for
+from receiver.records.joins import chords
+from receiver.records.joins.states import FAILED, SUCCEEDED, join_id_of
+from receiver.records.results import rows as results
+from receiver.records.results.rows import stored_id
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message
@@ -99,7 +100,7 @@ def _shape_of(members: Sequence[Any]) -> list[Any] | None:
 def add_member(celery: Any, group_id: str, task_id: str) -> None:
     """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
     chord = stored_id(group_id)
-    runs = alone.fetch(chords.RUN, {"join_id": chords.join_id_of(chord)})
+    runs = alone.fetch(chords.RUN, {"join_id": join_id_of(chord)})
     added = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
     writing.write_row(None, [added], joins=is_transactional(celery, ANNOUNCE))
 
@@ -148,7 +149,7 @@ def _revoke(backend: Any, following: Sequence[Any]) -> None:
 def _members(chord: str) -> list[tuple[str, str]]:
     """Return the ids and states of the members, in the order of the header."""
     rows: list[tuple[Any, ...]] = []
-    asked = {"join_id": chords.join_id_of(chord), "after": "", "most": _PAGE}
+    asked = {"join_id": join_id_of(chord), "after": "", "most": _PAGE}
     while page := alone.fetch(chords.MEMBERS, asked):
         rows += page
         if len(page) < _PAGE:

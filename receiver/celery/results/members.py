@@ -18,7 +18,7 @@ from receiver.celery.results import packing
 from receiver.celery.sending import alone, collecting, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.flows.end import Member
-from receiver.flows.results import stored_id
+from receiver.records.results.rows import stored_id
 
 _MEMBERSHIP: Final = ("chord", "group_id", "group_index")
 

@@ -17,8 +17,9 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import KIB, Limits
 from receiver.celery.messages.conversion import for_any_worker
 from receiver.celery.sending import writing
-from receiver.flows import chords, results
 from receiver.flows.end import Chord, End, Member, State, Step, step_of
+from receiver.records.joins import chords
+from receiver.records.results import rows as results
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Submission

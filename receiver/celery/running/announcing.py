@@ -16,11 +16,11 @@ from receiver.celery.results.reporting import with_end
 from receiver.celery.running.announcement import Announcement
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.collecting import Collector
-from receiver.flows.chords import join_id_of
-from receiver.flows.decision import State
 from receiver.flows.end import result_with
 from receiver.outbox.request import task_in
 from receiver.outbox.revocations import REVOKED
+from receiver.records.joins.chords import STATE_AND_KEY
+from receiver.records.joins.states import State, join_id_of
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 """The code of a chord's task whose join lacks members."""
 
-_JOIN: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
 _REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
 
 
@@ -98,7 +97,7 @@ def _is_callback_due(chord: str, key: str) -> bool:
     A chord's task is only sent once the join has all members. But a separate Orbit still has it after a restore of the
     application's database, which may know only some of them until a replay has brought the others back.
     """
-    rows = alone.fetch(_JOIN, {"join_id": join_id_of(chord)})
+    rows = alone.fetch(STATE_AND_KEY, {"join_id": join_id_of(chord)})
     state, own_key = rows[0] if rows else (State.UNKNOWN, None)
     is_sent_again = own_key not in {key, None}  # the members are then those of the new run
     if is_sent_again or state not in {State.RELEASED, State.CLOSED}:

@@ -14,10 +14,10 @@ from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from receiver.celery.messages import large
 from receiver.celery.messages.conversion import STORED, announcement, stored_in
 from receiver.celery.sending import alone, outages, writing
+from receiver.records.bodies.parts import READ_PARTS
 
 Handler: TypeAlias = Callable[[Raw, TaskContext], object]
 
-_PARTS: Final = "SELECT CAST(content AS BINARY) FROM receiver_bodies WHERE sha256 = %(sha256)s ORDER BY part"
 
 _log: Final = get_logger(__name__)
 
@@ -55,7 +55,7 @@ def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
     """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
     try:
         with outages.in_task(context):
-            rows = alone.fetch(_PARTS, {"sha256": stored["sha256"]})
+            rows = alone.fetch(READ_PARTS, {"sha256": stored["sha256"]})
     except OperationalError as error:
         _log.warning("large message not read", key=stored["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run

@@ -9,12 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.http.tasks import TaskState
-from receiver.flows.chords import join_id_of
-from receiver.flows.decision import Join, State
 from receiver.flows.reading import BY_KEY, JOINS
 from receiver.observe.stalls.internal import internal_tasks
 from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.joins.states import Join, State, join_id_of
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane

@@ -21,16 +21,15 @@ from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from orbit.sdk.task_ids import has_orbit_form
 from receiver.explanations import sentence
-from receiver.flows import joins
-from receiver.flows.decision import CHORD, PENDING, Join, State
 from receiver.flows.reading import JOINS, Flow, Flows
-from receiver.flows.results import stored_id
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.observe.stalls.live import LiveTasks, TooMany
 from receiver.observe.stalls.messages import messages_of
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
 from receiver.records.access import Rows, sql
+from receiver.records.joins.states import CHORD, COLUMNS, PENDING, Join, State
+from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import is_searchable
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ _UNREADABLE: Final = (
 
 OPEN_JOINS: Final = sql(
     "SELECT j.*, o.created_at FROM"
-    f" (SELECT {joins.COLUMNS} FROM receiver_joins FORCE INDEX (by_state) WHERE state = $state"
+    f" (SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (by_state) WHERE state = $state"
     " ORDER BY changed_at LIMIT $most) AS j LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = 'blocked'"
 )

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
-from receiver.flows.decision import CHORD
 from receiver.observe.flows import members_done, shell_arguments
 from receiver.observe.tasks.causes import meaning_of
 from receiver.outbox.rows import NAMED
+from receiver.records.joins.states import CHORD
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -16,13 +16,13 @@ from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
-from receiver.flows.results import stored_id
 from receiver.observe.find import told_by
 from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
 from receiver.observe.tasks.state import Place, is_replaced, without_outcome
 from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
 from receiver.outbox.outcome import State as Sending
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.results.rows import stored_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final
 from orbit.protocol.celery import ANNOUNCEMENTS, is_continued, status_of
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
-from receiver.flows.decision import State as JoinState
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.outcome import Outcome
 from receiver.observe.flows import HELD, members_done
@@ -31,6 +30,7 @@ from receiver.observe.reviews import NOT_STARTED
 from receiver.observe.tasks.causes import meaning_of
 from receiver.outbox.outcome import State as Sending
 from receiver.quarantine.rows import State as Keeping
+from receiver.records.joins.states import State as JoinState
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from receiver.flows.chords import NEVER_S
-from receiver.flows.decision import AFTER, MISSING, PENDING, SUCCEEDED, State
 from receiver.outbox import after
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.joins.chords import NEVER_S
+from receiver.records.joins.states import AFTER, MISSING, PENDING, SUCCEEDED, State
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -17,11 +17,11 @@ from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.flows.decision import CHORD, State
-from receiver.flows.results import COPY, GROUP, TASK, UNUSED_PIECES_S, parts_in
 from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.event_sql import NOW
+from receiver.records.joins.states import CHORD, State
+from receiver.records.results.rows import COPY, GROUP, TASK, UNUSED_PIECES_S, parts_in
 from receiver.repair.prune.removal import batches
 from receiver.repair.prune.sweep import LONG_AGO, paced
 

@@ -16,12 +16,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.logs import get_logger
-from receiver.flows.decision import CHORD, OPEN, SUCCEEDED, State
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox.outcome import State as RowState
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.joins.states import CHORD, OPEN, SUCCEEDED, State
 from receiver.repair.prune import outbox
 from receiver.repair.prune.awaited import CHORDS_AHEAD_S
 from receiver.repair.prune.chords import Chord, beyond_repair

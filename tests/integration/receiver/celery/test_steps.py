@@ -10,8 +10,7 @@ from celery.exceptions import Ignore
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver.flows import repairs
-from receiver.flows.decision import Join
-from receiver.flows.joins import COLUMNS
+from receiver.records.joins.states import COLUMNS, Join
 from receiver.testing import apply, make_event
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 

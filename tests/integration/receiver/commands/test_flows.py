@@ -7,8 +7,8 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.flows.joins import COLUMNS
 from receiver.flows.reading import Flows
+from receiver.records.joins.states import COLUMNS
 from receiver.testing import run_tasks
 from tests.support.receiver.library import engine_of
 from tests.support.receiver.process import receiver_variables, subscribe

@@ -4,7 +4,8 @@ Asking this module for a name makes that mistake.
 """
 
 from receiver.flows import joins
-from receiver.flows.decision import State, next_state
+from receiver.flows.decision import next_state
+from receiver.records.joins.states import State
 from tests.support.chaos.flows.app import celery
 
 

@@ -18,7 +18,7 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import InvalidRequest
 from receiver.celery.running.announcing import CHORD_INCOMPLETE
-from receiver.flows.chords import join_id_of
+from receiver.records.joins.states import join_id_of
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations
 from tests.support.chaos.flows.faults import CATALOGUE, EVERY_S

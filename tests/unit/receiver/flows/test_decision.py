@@ -3,7 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from receiver.flows.decision import AFTER, CHORD, OPEN, Join, counted, is_news, next_state
+from receiver.flows.decision import counted, is_news, next_state
+from receiver.records.joins.states import AFTER, CHORD, OPEN, Join
 
 REPORTS = st.lists(
     st.tuples(st.integers(0, 3), st.sampled_from(["SUCCEEDED"] * 3 + ["FAILED", "CANCELLED", "PENDING", "MISSING"]))

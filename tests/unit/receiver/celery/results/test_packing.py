@@ -12,8 +12,8 @@ from receiver.celery.messages.conversion import ANY_WORKER, PAYLOAD_VERSION, STO
 from receiver.celery.results import packing
 from receiver.celery.sending import writing
 from receiver.celery.sending.collecting import Collector, Sent
-from receiver.flows import results
 from receiver.flows.end import Member, State
+from receiver.records.results import rows as results
 
 HEADERS = {"task": "work", "id": "own"}
 KIB = 1024

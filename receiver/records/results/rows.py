@@ -15,16 +15,12 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final
-
-from receiver.encryption.cipher import decrypt, encrypt
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.flows.end import State
-    from receiver.outbox.insert import Write
+    from receiver.records.access import Write
 
 TASK: Final = ""
 GROUP: Final = "group"
@@ -39,8 +35,6 @@ UNUSED_PIECES_S: Final = 30 * 24 * 3600
 _REPLACED_PIECES_S: Final = 3600
 """Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced."""
 
-_BASE64: Final = "base64 "
-_ENCRYPTED: Final = "encrypted "
 _PIECES: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
@@ -105,27 +99,6 @@ def part_for(chord: str) -> str:
     return COPY + _digest(chord)
 
 
-def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
-    """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
-    if is_encrypted:
-        return _ENCRYPTED + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
-    if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
-        return serialized
-    return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
-
-
-def serialized_in(content: str) -> str | bytes:
-    """Undo `content_of`. Raises what `decrypt` raises."""
-    if has_ciphertext(content):
-        return decrypt(content.removeprefix(_ENCRYPTED))
-    return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
-
-
-def has_ciphertext(content: str) -> bool:
-    """Whether a whole content is encrypted."""
-    return content.startswith(_ENCRYPTED)
-
-
 def in_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:
     """Return a short content that refers to pieces, and the statements that write these.
 
@@ -156,10 +129,10 @@ def _digest(content: str) -> str:
     return hashlib.sha256(content.encode()).hexdigest()[:32]
 
 
-def write_state(state: State, age_s: float | None) -> list[Write]:
+def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[Write]:
     """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
-    content, pieces = _fitting(state.id, state.content)
-    values = {"id": state.id, "part": TASK, "state": state.state, "content": content, "expires_s": state.expires_s}
+    content, pieces = _fitting(result_id, content)
+    values = {"id": result_id, "part": TASK, "state": state, "content": content, "expires_s": expires_s}
     return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]
 
 

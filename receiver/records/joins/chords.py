@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.flows.decision import CHORD
+from receiver.records.joins.states import join_id_of
 
 if TYPE_CHECKING:
-    from receiver.outbox.insert import Write
+    from receiver.records.access import Write
 
 NEVER_S: Final = 50 * 365 * 24 * 3600
 """So far ahead is a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
@@ -40,6 +40,7 @@ _ADD: Final = (
     " AS new ON DUPLICATE KEY UPDATE member_id = new.member_id"
 )
 RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
+STATE_AND_KEY: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
 IS_DISCARDED: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key = %(key)s AND state = 'discarded' LIMIT 1"
 )
@@ -48,11 +49,6 @@ MEMBERS: Final = (
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
     " WHERE j.join_id = %(join_id)s AND m.member_id > %(after)s ORDER BY m.member_id LIMIT %(most)s"
 )
-
-
-def join_id_of(chord: str) -> str:
-    """Return the id of the join for the `stored_id` of a chord's group."""
-    return CHORD + chord
 
 
 def blocked(row: dict[str, Any]) -> dict[str, Any]:

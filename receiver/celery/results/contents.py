@@ -1,0 +1,30 @@
+"""Turn what a serializer has made into the text of a row, and back. Stored rows have these forms. No I/O."""
+
+from base64 import b64decode, b64encode
+from typing import Final
+
+from receiver.encryption.cipher import decrypt, encrypt
+
+_BASE64: Final = "base64 "
+_ENCRYPTED: Final = "encrypted "
+
+
+def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
+    """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
+    if is_encrypted:
+        return _ENCRYPTED + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
+    if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
+        return serialized
+    return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
+
+
+def serialized_in(content: str) -> str | bytes:
+    """Undo `content_of`. Raises what `decrypt` raises."""
+    if has_ciphertext(content):
+        return decrypt(content.removeprefix(_ENCRYPTED))
+    return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
+
+
+def has_ciphertext(content: str) -> bool:
+    """Whether a whole content is encrypted."""
+    return content.startswith(_ENCRYPTED)

@@ -1,0 +1,70 @@
+"""The ids and states of joins and their members, and the row of a join. No I/O."""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+AFTER: Final = "after "
+CHORD: Final = "chord "
+"""The two beginnings of a join's id."""
+
+PENDING: Final = "PENDING"
+MISSING: Final = "MISSING"
+SUCCEEDED: Final = "SUCCEEDED"
+FAILED: Final = "FAILED"
+"""States of a member. Each one but the first two is an end. The others are those of `TaskResult`."""
+
+
+class State(StrEnum):
+    """The column `state` of a join."""
+
+    UNKNOWN = "unknown"
+    """Members of a chord have ended, but the chord itself was not written."""
+    WAITING = "waiting"
+    HELD = "held"
+    FAILED = "failed"
+    READY = "ready"
+    """The members would release the task, but another transaction had locked its row. A check releases it soon."""
+    RELEASED = "released"
+    CLOSED = "closed"
+    """Nobody needs the members any more."""
+
+
+OPEN: Final = (State.UNKNOWN, State.WAITING, State.HELD, State.FAILED, State.READY)
+
+COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing, state"
+"""The columns of `Join`."""
+
+
+class Join(NamedTuple):
+    """A row of `receiver_joins`. `key` and `queue_id` name its row in the outbox."""
+
+    id: str
+    key: str | None
+    queue_id: str
+    any_end: bool
+    run: int
+    size: int | None
+    succeeded: int
+    failed: int
+    missing: int
+    state: str
+
+    @property
+    def is_chord(self) -> bool:
+        """Whether Celery has made this join."""
+        return self.id.startswith(CHORD)
+
+    @property
+    def has_all_ends(self) -> bool:
+        """Whether all members have ended, apart from those that `add_to_chord` has added."""
+        return self.size is not None and self.succeeded + self.failed >= self.size
+
+
+def id_of_after(key: str, queue_id: str) -> str:
+    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
+    return f"{AFTER}{key} {queue_id}".rstrip()
+
+
+def join_id_of(chord: str) -> str:
+    """Return the id of the join for the `stored_id` of a chord's group."""
+    return CHORD + chord
