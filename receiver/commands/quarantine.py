@@ -38,8 +38,9 @@ from receiver.observe.backlog import cause_of
 from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import different, explain
 from receiver.quarantine.retry import retry as apply_again
-from receiver.quarantine.rows import Quarantine, State
+from receiver.quarantine.rows import Quarantine
 from receiver.records.body import Body, body_of
+from receiver.records.quarantine import State
 from receiver.repair import results
 from receiver.restore.deliveries import deliveries_in, frozen, tried_deliveries
 from receiver.settings import load, load_consume

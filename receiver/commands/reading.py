@@ -21,7 +21,8 @@ from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import say
 from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import VARIABLE
-from receiver.quarantine.rows import Quarantine, State
+from receiver.quarantine.rows import Quarantine
+from receiver.records.quarantine import State
 from receiver.records.queries import CALL_S, Queries
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import WRONG, load_consume

@@ -34,8 +34,8 @@ from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_or
 from receiver.observe.flows import progress_of
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import Outbox
-from receiver.quarantine.rows import State
 from receiver.records.body import Body, body_of
+from receiver.records.quarantine import State
 from receiver.settings import load
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
 
     from orbit.mysql.dsn import DSN
-    from receiver.repair.verify.rules import QuarantinedIds
+    from receiver.records.quarantine import QuarantinedIds
     from receiver.settings import ConsumeSettings
 
 

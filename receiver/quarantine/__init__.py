@@ -1,8 +1,7 @@
 """Keep the events that a receiver refused, so that a person can look at them, repair the cause and try them again.
 
 refusal                     no I/O: what is kept about a refused event
-rows                        the table: add, list, read, discard, and request a retry
-listing                     reads many rows for the lists of tasks
+rows                        add, list, read, discard, and request a retry
 keeper                      writes refused events in the background of `receiver consume`
 retry                       applies a kept event again, as if it had just arrived
 resubmission                stores a kept event with an ordinary task in the place of its exactly_once body

@@ -18,7 +18,7 @@ from receiver.inbox.attempts import RETRYING
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.quarantine.refusal import KEPT, Refusal
-from receiver.quarantine.rows import State
+from receiver.records.quarantine import State
 from receiver.restore.deliveries import IDS, frozen
 
 if TYPE_CHECKING:

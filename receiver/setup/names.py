@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from receiver.records import state
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records import quarantine, state
+from receiver.records.access import Rows, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -25,12 +25,6 @@ OWNER: Final = ""
 """The `consumer_name` of the rows in `receiver_state` that hold the names. They belong to no single receiver name."""
 PREFIX: Final = "names:"
 _SUBSCRIPTIONS_MOST: Final = 1000
-_TAKE_OVER: Final = sql(
-    "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
-    " AND queue_id = $queue_id AND NOT EXISTS (SELECT 1 FROM receiver_inbox AS i"
-    " WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id AND i.event_id = q.event_id"
-    " AND i.event_sha256 = q.event_sha256)"
-)
 
 
 class Names(msgspec.Struct, frozen=True):
@@ -74,4 +68,6 @@ async def record(transaction: Transaction, queue_id: str, subscription_id: str, 
 
 async def take_over_refused(transaction: Transaction, queue_id: str, names: Names) -> None:
     """Move quarantined events that are not stored to the current name, under which Orbit now delivers them."""
-    await transaction.execute(_TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id})
+    await transaction.execute(
+        quarantine.TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id}
+    )

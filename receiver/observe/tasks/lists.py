@@ -29,7 +29,7 @@ from receiver.observe.tasks.state import NOT_SENT, Place, State, is_replaced
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.request import valid_time
 from receiver.quarantine.rows import MOST as QUARANTINED_MOST
-from receiver.quarantine.rows import State as Keeping
+from receiver.records.quarantine import State as Keeping
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

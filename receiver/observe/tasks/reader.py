@@ -23,7 +23,7 @@ from receiver.observe.tasks.state import Facts, Status, status_for
 from receiver.observe.tasks.unsent import UnsentTasks
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.revocations import Target, target
-from receiver.quarantine.listing import Listing
+from receiver.quarantine.rows import Quarantine
 from receiver.records import view_sql
 from receiver.records.access import Rows
 from receiver.records.event_sql import NOW
@@ -116,7 +116,7 @@ class Reader:
         queue_id = settings.credentials.queue_id
         self.outbox = UnsentTasks(lanes, queue_id, ANSWER_S)
         self.flows = Flows(lanes, queue_id, budget_s=ANSWER_S)
-        self.quarantine = Listing(lanes, **settings.scope)
+        self.quarantine = Quarantine(lanes, **settings.scope)
         self.inbox = Queries(lanes, **settings.scope, budget_s=ANSWER_S)
         self._rows = Rows(lanes, settings.scope, ANSWER_S)
 

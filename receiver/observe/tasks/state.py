@@ -29,8 +29,8 @@ from receiver.observe.flows import HELD, members_done
 from receiver.observe.reviews import NOT_STARTED
 from receiver.observe.tasks.causes import meaning_of
 from receiver.outbox.outcome import State as Sending
-from receiver.quarantine.rows import State as Keeping
 from receiver.records.joins.states import State as JoinState
+from receiver.records.quarantine import State as Keeping
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery

@@ -17,9 +17,9 @@ from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
-from receiver.quarantine.rows import State as EntryState
 from receiver.records import state
 from receiver.records.access import Rows
+from receiver.records.quarantine import State as EntryState
 from receiver.repair.prune import outbox, tasks
 from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune.awaited import Awaited

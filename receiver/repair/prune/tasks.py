@@ -11,8 +11,7 @@ import msgspec
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.outbox import successors
-from receiver.quarantine import rows as quarantine
-from receiver.records import event_sql, view_sql
+from receiver.records import event_sql, quarantine, view_sql
 from receiver.records.access import sql
 from receiver.records.schema import TASK_OF_EVENT
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable

@@ -18,6 +18,8 @@ from receiver.records.body import Body, body_of
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from receiver.records.quarantine import QuarantinedIds
+
 
 class Problem(StrEnum):
     """All problems that `receiver verify` can find. docs/reference/stored-events.md says what to do about each."""
@@ -69,19 +71,6 @@ class Scope(NamedTuple):
 
     consumer_name: str
     queue_id: str
-
-
-class QuarantinedIds(NamedTuple):
-    """The ids of a refused event that waits for a person.
-
-    `recorded_event_id` is the stored event that it conflicts with, if any.
-    """
-
-    delivery_id: str
-    reason: str
-    event_id: str | None
-    task_id: str | None
-    recorded_event_id: str | None
 
 
 class View(NamedTuple):

@@ -11,7 +11,8 @@ from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from receiver.embedded.access import variables_for
 from receiver.embedded.node import Node
-from receiver.quarantine.rows import Quarantine, State
+from receiver.quarantine.rows import Quarantine
+from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume
 from receiver.setup.subscribe import located

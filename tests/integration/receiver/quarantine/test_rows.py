@@ -12,8 +12,10 @@ from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refusal
-from receiver.quarantine.rows import Quarantine, QuarantineFull, State
+from receiver.quarantine.rows import Quarantine, QuarantineFull
+from receiver.records import quarantine as table
 from receiver.records import view_sql
+from receiver.records.quarantine import State
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -143,8 +145,8 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
     given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256", "id", "member"), "")
     given |= {"most": 1, "ids": [an_id(1, kind="d")]}
     for statement in (
-        rows._AGAIN, rows._COUNT, rows._FINISHED, rows._REUSE, rows._LIST, rows._READ, rows.OPEN_IDS,
-        rows._DISCARD, rows._ACCEPTED, rows._ABOUT, rows._STATES, rows._DISCARDED_AMONG, view_sql.LAST_EVENTS,
+        table.AGAIN, table.COUNT, table.FINISHED, table.REUSE, table.LIST, table.READ, table.OPEN_IDS,
+        table.DISCARD, table.ACCEPTED, table.ABOUT, table.STATES, table.DISCARDED_AMONG, view_sql.LAST_EVENTS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")

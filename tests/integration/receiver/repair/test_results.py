@@ -8,7 +8,8 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
-from receiver.quarantine.rows import Quarantine, State
+from receiver.quarantine.rows import Quarantine
+from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume
 from tests.integration.receiver.commands.test_failures import shop  # noqa: F401 - a fixture

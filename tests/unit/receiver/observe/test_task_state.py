@@ -12,7 +12,7 @@ from receiver.observe.find import Told
 from receiver.observe.tasks.state import Facts, State, status_for
 from receiver.quarantine.refusal import GIVEN_UP
 from receiver.quarantine.rows import Entry
-from receiver.quarantine.rows import State as Keeping
+from receiver.records.quarantine import State as Keeping
 
 NOW, EARLIER, LATER = datetime(2026, 1, 2, tzinfo=UTC), "2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"
 ID = "1" * 32
