@@ -32,11 +32,12 @@ from receiver.embedded.child import EmbeddedFailed
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
 from receiver.records.access import Rows, if_migrated
+from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
 from receiver.repair.prune.needs import lacks
-from receiver.restore.fence import CREATE, UNFENCED, is_paused
+from receiver.restore.fence import CREATE, UNFENCED
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
 from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding

@@ -24,7 +24,7 @@ from receiver.observe.flows import FATES, members_done
 from receiver.observe.tasks.causes import meaning_of
 from receiver.observe.tasks.reader import Reader, arguments_of
 from receiver.observe.tasks.state import State
-from receiver.restore.fence import is_paused
+from receiver.records.fence import is_paused
 
 if TYPE_CHECKING:
     from jinja2 import Environment

@@ -15,7 +15,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.named import is_named
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.records import state
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import Rows, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -36,10 +36,6 @@ PAUSE_S: Final = 1.0
 _PREFIX: Final = "mistake:"
 _HANDLER: Final = "configured_handler"
 """The `handler_name` with which a receiver has last started. It is empty once the receiver has run without one."""
-_OTHERS: Final = sql(
-    "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
-    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
-)
 
 _log: Final = get_logger(__name__)
 
@@ -103,8 +99,9 @@ async def usual_handler(lane: Lane, settings: Settings) -> str | None:
 async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> str | None:
     """Return another receiver of this queue and database with the same handler. Raises NotCommitted. Safe to cancel."""
     names = [settings.consumer_name, *earlier_names]
-    found = await if_migrated(Rows(lane, settings.scope, state.CALL_S).fetch(_OTHERS, name=_HANDLER, names=names))
-    return next((other for other, name in found or () if is_named(settings.handler, name)), None)
+    rows = Rows(lane, settings.scope, state.CALL_S)
+    found = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER, names=names)
+    return next((other for other, name in found if is_named(settings.handler, name)), None)
 
 
 async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) -> None:
@@ -125,15 +122,14 @@ async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) 
 
 async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Recorded]:
     """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
-    reading = Rows(lane, settings.scope, state.CALL_S).fetch(state.NAMED_LIKE, pattern=f"{_PREFIX}%", most=MOST)
     found = []
-    for _, value, at in await if_migrated(reading) or ():
+    for row in await state.with_prefix(lane, settings.scope, _PREFIX, MOST):
         try:
-            kind, line, event_id = msgspec.json.decode(value, type=tuple[Kind, str, str])
+            kind, line, event_id = msgspec.json.decode(row.value, type=tuple[Kind, str, str])
         except msgspec.MsgspecError:
             continue  # another version has written it
         if not (kind is Kind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
-            found.append(Recorded(Mistake(kind, line), event_id, at))
+            found.append(Recorded(Mistake(kind, line), event_id, row.updated_at))
     return found
 
 

@@ -26,9 +26,9 @@ from receiver.observe.stalls.internal import failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
+from receiver.records.fence import is_paused
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
-from receiver.restore.fence import is_paused
 from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.restore.lost_tasks import LatestLost, latest_lost
 from receiver.setup.startup import check_quarantine

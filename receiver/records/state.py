@@ -1,14 +1,18 @@
 """Named values in `receiver_state`. A `scope` has `consumer_name` and `queue_id`.
 
-The calls run in the caller's transaction, so a value commits together with the rows that it describes.
+A value is missing, set, or empty. An empty value counts as deleted, because the account has no DELETE. The module that
+writes a value defines its name and its encoding.
+
+The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
+decides the order of the locks. A transaction that stores events reads its values without a lock.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import format_time, parse_time
-from receiver.records.access import sql
+from receiver.records.access import Rows, sql
 from receiver.records.privileges import breaking_differences
 from receiver.records.schema import receiver_state
 
@@ -38,15 +42,36 @@ _INSERT: Final = (
 )
 _WRITE: Final = sql(f"{_INSERT} value = new.value, updated_at = new.updated_at")
 _KEEP: Final = sql(f"{_INSERT} value = receiver_state.value")
-NAMED_LIKE: Final = sql(
+_NAMED_LIKE: Final = sql(
     "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
     " ORDER BY name LIMIT $most"
 )
-"""Find values by a pattern for their names. An empty value counts as deleted, because the account has no DELETE."""
+OF_OWNERS: Final = sql(
+    "SELECT consumer_name, name, value FROM receiver_state"
+    " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
+)
+OF_OTHER_RECEIVERS: Final = sql(
+    "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
+    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
+)
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
 )
+
+
+class Note(NamedTuple):
+    """A value that is set."""
+
+    name: str
+    value: str
+    updated_at: datetime
+
+
+async def with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], prefix: str, most: int) -> list[Note]:
+    """Return the first values whose names begin so; none without the table. Raises NotCommitted. Safe to cancel."""
+    rows = await Rows(lane, scope, CALL_S).fetch_if_migrated(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
+    return [Note(*row) for row in rows]
 
 
 async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *, lock: bool = False) -> str | None:

@@ -6,41 +6,38 @@ its end. If it is there, and not lower than this process has seen it, the restor
 wrote, and so will replace all of its rows or none.
 
 Nothing tells when a restore is over, so a person must, with a start or a replay. Until then the process waits, whatever
-happens to the row or the server. `receiver.restore.memory` decides both; this module has the SQL.
+happens to the row or the server. `receiver.restore.memory` decides both.
 
 With an embedded Orbit, nothing pauses. The process ends instead, and the node of the next one waits for the restore.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 import asyncio
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.connection.session import SERVER_ID
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
-from receiver.records import state
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records import fence, state
+from receiver.records.access import if_migrated
+from receiver.records.fence import Reading
 from receiver.records.state import CALL_S
-from receiver.restore.memory import Memory, Reading
+from receiver.restore.memory import Memory
 from receiver.setup.admission import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator
     from datetime import datetime
     from typing import Never, NoReturn
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
@@ -59,40 +56,6 @@ _RESUMED: Final = "resumed"
 
 _NO_SUCH_DATABASE: Final = 1049
 _SHUT_OUT: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})  # no grant, no account, no account for this host
-
-# One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
-_HIGHER: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
-_SEEN: Final = "CAST($seen AS DATETIME(6))"
-_CLUSTER: Final = "OceanBase"
-
-
-def _with_server(rest: str) -> Statement:
-    """Return a query that begins with the server's name and a number that grows.
-
-    Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But no restart or new leader takes a
-    commit back there. So the cluster counts as one run of one server, and its commit number orders the readings.
-    """
-    of_cluster = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
-    return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=of_cluster.text)
-
-
-_READ: Final = _with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
-_SERVER: Final = _with_server("")
-_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
-_RAISE: Final = sql(
-    f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_HIGHER}, {_SEEN})"
-    " WHERE $scope AND raised_at >= $least AND NOT paused"
-)
-# This puts the fence back where it was, so that the next start or replay raises it above every dump.
-_PAUSE: Final = sql(
-    f"UPDATE 0_receiver_fence SET paused = 1, raised_at = GREATEST(raised_at, {_SEEN})"
-    " WHERE $scope AND raised_at = $found"
-)
-_RESUME: Final = sql(
-    "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
-    " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
-    f" ON DUPLICATE KEY UPDATE raised_at = {_HIGHER}, paused = 0"
-)
 
 _log: Final = get_logger(__name__)
 
@@ -122,7 +85,7 @@ class Fence:
         """Declare that no restore is running. This also lets the other instances of the receiver go on."""
 
         async def work(transaction: Transaction) -> Reading | None:
-            await transaction.execute(_RESUME, self._scope)
+            await transaction.execute(fence.RESUME, self._scope)
             now = await self._read(transaction)
             if await state.obstacle(transaction) is None:
                 await state.write(transaction, self._scope, _RESUMED, msgspec.json.encode(now).decode())
@@ -144,11 +107,11 @@ class Fence:
         least = memory.seen.raised_at
 
         def objection(rows: list[tuple[Any, ...]] | None) -> None:
-            now = None if rows is None else _reading(rows)
+            now = None if rows is None else fence.reading_of(rows)
             if now is None or now.paused or now.raised_at < least:
                 halt()
 
-        transaction.require(Precondition((_READ, self._scope), objection))
+        transaction.require(Precondition((fence.READ, self._scope), objection))
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if a restore has begun. Call it last in a transaction that stores events. It locks no row."""
@@ -165,10 +128,10 @@ class Fence:
         A dump may already have brought the fence, which alone would look as after a failover.
         """
         if self._pauses and (memory := self._memory) is not None:
-            ((server, number),) = await transaction.fetch(_SERVER)
-            if _run_of(server, number) != memory.seen.server_run:
+            ((server, number),) = await transaction.fetch(fence.SERVER)
+            if fence.run_of(server, number) != memory.seen.server_run:
                 with self._noting_errors(memory):
-                    await transaction.fetch(_TABLES)
+                    await transaction.fetch(fence.TABLES)
 
     async def advance(self, lanes: LanePool) -> None:
         """Move the fence forward, or find out whether the restore is over.
@@ -223,9 +186,9 @@ class Fence:
         over = memory.restoring and memory.is_over(now, await self._resumed(transaction))
         values: dict[str, str | datetime] = {**self._scope, "seen": memory.seen.raised_at}
         if over or not memory.restoring:
-            await transaction.execute(_RAISE, values | {"least": now.raised_at if over else least})
+            await transaction.execute(fence.RAISE, values | {"least": now.raised_at if over else least})
         elif self._pauses:
-            await transaction.execute(_PAUSE, values | {"found": now.raised_at})
+            await transaction.execute(fence.PAUSE, values | {"found": now.raised_at})
         after = await self._read(transaction)
         # Another instance may have paused the row in between.
         return after, over and after is not None and not after.paused
@@ -252,7 +215,7 @@ class Fence:
         return now
 
     async def _read(self, transaction: Transaction) -> Reading | None:
-        return _reading(await transaction.fetch(_READ, self._scope))
+        return fence.reading_of(await transaction.fetch(fence.READ, self._scope))
 
     async def _resumed(self, transaction: Transaction) -> Reading | None:
         if await state.obstacle(transaction) is not None:
@@ -261,22 +224,3 @@ class Fence:
             return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED) or "", type=Reading)
         except msgspec.DecodeError:
             return None
-
-
-def _reading(rows: list[tuple[Any, ...]]) -> Reading | None:
-    ((server, number, raised_at, paused),) = rows
-    return None if raised_at is None else Reading(_run_of(server, number), number, raised_at, bool(paused))
-
-
-def _run_of(server: str, number: int) -> str:
-    """The upper bits of UUID_SHORT() are the time at which the server has started, and the others count its calls.
-
-    See the MySQL manual, "Miscellaneous Functions".
-    """
-    return server if server == _CLUSTER else f"{server}/{number >> 24}"
-
-
-async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
-    """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
-    rows = await if_migrated(Rows(lane, scope, CALL_S).fetch(_READ))
-    return None if rows is None else bool(rows[0][3])

@@ -6,26 +6,15 @@ There is no I/O here. `raised_at` is only compared with other values of its own 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-import msgspec
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from receiver.records.fence import Reading
 
 LATE_ACKS_S: Final = 60.0
 """Events that a failover has lost can still be acknowledged while their lease lasts. This is twice that time."""
-
-
-class Reading(msgspec.Struct, frozen=True):
-    """The fence's row at one moment.
-
-    `server_run` names the server and its start. `number` comes from a counter in that server's memory, so it orders the
-    readings of one run, and neither a dump nor a clock can take it back.
-    """
-
-    server_run: str
-    number: int
-    raised_at: datetime
-    paused: bool
 
 
 @dataclass(slots=True)

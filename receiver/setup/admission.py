@@ -16,7 +16,6 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.inbox.outcome import InvalidEvent
 from receiver.records import state
-from receiver.records.access import sql
 from receiver.setup import names
 from receiver.setup.binding import HANDLER, identify
 
@@ -33,10 +32,6 @@ if TYPE_CHECKING:
 
     Check: TypeAlias = Callable[[Transaction], Awaitable[None]]
 
-_NOTES: Final = sql(
-    "SELECT consumer_name, name, value FROM receiver_state"
-    " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
-)
 _PRUNED: Final = (
     "is no newer than the events that `receiver prune --tasks` has removed, so your handler has probably had it;"
     " discard it, or store it with `receiver quarantine retry`"
@@ -124,7 +119,7 @@ class Admission:
             "queue_id": settings.scope["queue_id"],
             "names": [HANDLER, state.TASKS_PRUNED_UNTIL, of_names],
         }
-        rows = await transaction.fetch(_NOTES, asked) if self._has_state else []
+        rows = await transaction.fetch(state.OF_OWNERS, asked) if self._has_state else []
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from receiver.records import quarantine, state
-from receiver.records.access import Rows, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -41,9 +40,8 @@ class Names(msgspec.Struct, frozen=True):
 
 async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
     """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
-    rows = Rows(lane, {"consumer_name": OWNER, "queue_id": queue_id}, state.CALL_S)
-    found = await if_migrated(rows.fetch(state.NAMED_LIKE, pattern=f"{PREFIX}%", most=_SUBSCRIPTIONS_MOST))
-    return {name.removeprefix(PREFIX): msgspec.json.decode(value, type=Names) for name, value, _ in found or ()}
+    notes = await state.with_prefix(lane, {"consumer_name": OWNER, "queue_id": queue_id}, PREFIX, _SUBSCRIPTIONS_MOST)
+    return {note.name.removeprefix(PREFIX): msgspec.json.decode(note.value, type=Names) for note in notes}
 
 
 async def names_of(

@@ -19,8 +19,8 @@ from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
 from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
+from receiver.records.fence import is_paused
 from receiver.records.queries import Queries, TooLarge
-from receiver.restore.fence import is_paused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -4,7 +4,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from receiver.restore.memory import Memory, Reading
+from receiver.records.fence import Reading
+from receiver.restore.memory import Memory
 
 
 def reading(level, *, run="first", number=100, paused=False):
