@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
-from receiver.outbox.after import BLOCKED
 from receiver.outbox.keys import DIGEST_LABEL, share_digest
+from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from orbit.sdk.http.tasks import SubmitResult
@@ -16,17 +15,7 @@ if TYPE_CHECKING:
 REASON_LENGTH: Final = 500
 
 
-class State(StrEnum):
-    """The column `state`. A refused row is set aside until a person retries or discards it.
-
-    A blocked row waits for other tasks; see `receiver.flows`.
-    """
-
-    WAITING = "waiting"
-    SUBMITTED = "submitted"
-    REFUSED = "refused"
-    DISCARDED = "discarded"
-    BLOCKED = BLOCKED
+State = RowState
 
 
 class SendResult(NamedTuple):

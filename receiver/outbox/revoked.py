@@ -12,6 +12,7 @@ from receiver.outbox import after
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.revocations import Revocation, Target
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.revocations.statements import FIND
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,12 +25,6 @@ CALL_S: Final = 5.0
 AGAIN_S: Final = 0.5
 _TASKS_AT_ONCE: Final = 64
 
-# The second part adds a row without a kind unless the table is empty.
-FIND: Final = sql(
-    "(SELECT kind, target, revoked_at, terminate_signal FROM receiver_revocations"
-    " WHERE kind IN ($kinds) AND target IN ($targets) AND queue_id IN ('', $queue_id))"
-    " UNION ALL (SELECT NULL, NULL, NULL, NULL FROM receiver_revocations LIMIT 1)"
-)
 SENT_AT: Final = sql(
     "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
 )

@@ -297,7 +297,7 @@ class Outbox:
 
     async def some_unanswered(self, since: datetime | None, most: int) -> list[Entry]:
         """Return about `most` of the rows of `unanswered`, at equal distances. `since` is from `start_of_latest`."""
-        given: dict[str, Any] = {"names": await self._names() or [""], "since": since or datetime.min}  # noqa: DTZ901
+        given: dict[str, Any] = {"names": await self.names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         found = []
         for of_queue in (self._queue_id, NO_QUEUE):
             ((text,),) = await self._fetch(UNANSWERED_KEYS, queue_id=self._queue_id, of_queue=of_queue, **given)
@@ -331,7 +331,7 @@ class Outbox:
 
         A result counts under any receiver name.
         """
-        names = await self._names()
+        names = await self.names()
         async for page in self.pages(State.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             mine = [one for one in page if one.queue == self._queue_id]
             ids = [one.task_id for one in mine]
@@ -340,7 +340,7 @@ class Outbox:
             }
             yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
 
-    async def _names(self) -> list[str]:
+    async def names(self) -> list[str]:
         """Return the names under which receivers have stored this queue's results."""
         return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 

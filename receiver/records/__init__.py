@@ -10,5 +10,6 @@ body                  the text of a stored event, whole or pruned
 queries               read-only queries for commands and the page
 state                 the receiver's notes in `receiver_state`
 beat                  who runs Celery's scheduler, and its entries
+revocations/          the tasks that an application has cancelled
 outbox/               the tasks that an application has committed
 """

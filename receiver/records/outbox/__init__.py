@@ -1,4 +1,6 @@
 """The table `receiver_outbox`.
 
+states   the states and encodings
+transitions   the statements that write
 errors   what MySQL's errors mean for the INSERT of a task
 """

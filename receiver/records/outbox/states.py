@@ -1,0 +1,65 @@
+"""The states of a row of `receiver_outbox`, and how its other columns are encoded. No I/O.
+
+Stored rows have these forms, so they may only grow. `due_at` orders the index `by_state`, and its meaning depends on
+the row:
+
+| row                           | `due_at`                                                               |
+|-------------------------------|------------------------------------------------------------------------|
+| waiting, new or released      | its place in the line: `created_at` less a head start; see `order`     |
+| waiting, claimed              | the end of the claim, LEASE_S after its start                          |
+| waiting again                 | the time of the failed try or the command, which is the line's end     |
+| blocked by the option `after` | its next check, at most CHECK_LONGEST_S ahead                          |
+| blocked, a chord's callback   | NEVER_S ahead, because the members report themselves                   |
+| submitted, refused, discarded | when it got this state; a row that a replay sets aside keeps its place |
+
+`request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new blocked row,
+the keys of `after` follow, until a receiver moves them into a join. That is because an application executes one
+statement for a task, and one statement writes one table.
+"""
+
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+
+class RowState(StrEnum):
+    """The column `state`. The package's docstring has the transitions."""
+
+    BLOCKED = "blocked"
+    """It waits for other tasks. No relay of any release submits it."""
+    WAITING = "waiting"
+    """A relay is to submit it."""
+    SUBMITTED = "submitted"
+    """Orbit has the task `task_id`. The row keeps this state when the task ends."""
+    REFUSED = "refused"
+    """It is set aside until an operator or a replay decides about it. `reason` says why."""
+    DISCARDED = "discarded"
+    """It was given up, and a new task can take its key."""
+
+
+NO_QUEUE: Final = ""
+"""The queue of a row that names none. It goes to the only queue that has a receiver in the database."""
+
+LEASE_S: Final = 15
+"""How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
+CHECK_SHORTEST_S: Final = 1
+CHECK_LONGEST_S: Final = 600
+"""The limits of the time between two checks of one blocked row."""
+NEVER_S: Final = 50 * 365 * 24 * 3600
+"""So far ahead is a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
+CHORDS_AHEAD_S: Final = NEVER_S // 2
+"""Only the blocked row of a chord is due later than this."""
+
+# These are expressions of SQL for the two documents of `request`.
+REQUEST_BYTES: Final = "LEFT(CAST(request AS BINARY), request_bytes)"
+REQUEST_TEXT: Final = f"CONVERT({REQUEST_BYTES} USING utf8mb4)"
+AFTER_KEYS: Final = "SUBSTRING(CAST(request AS BINARY), request_bytes + 1)"
+HAS_AFTER_KEYS: Final = "LENGTH(request) > request_bytes"
+
+HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
+"""No statement could name a key with half of a surrogate pair, so its row is left as it is."""
+
+
+def valid_time(value: datetime | str) -> datetime:
+    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time."""
+    return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone

@@ -1,0 +1,136 @@
+"""Every statement that writes `receiver_outbox`, apart from the INSERT of senders, which is in `inserts`.
+
+The package's docstring has the table of transitions, and names the function that makes each.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from orbit.mysql.rows import RepeatedRow
+from receiver.records.access import named, sql
+from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LEASE_S, REQUEST_TEXT, RowState
+
+WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
+BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{RowState.BLOCKED}'"
+RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
+"""A row that is longer than its request has taken the key of a discarded one, and its own join is not made yet."""
+
+_RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
+_PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
+
+# The relay records Orbit's answer. These two test no state, because `claims.settle` has locked and read the rows.
+
+MARK_SUBMITTED: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
+    f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
+)
+MARK_FAILED: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = $state, reason = $reason,"
+    f" due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
+)
+"""`$state` is REFUSED if the task itself is at fault, and otherwise WAITING."""
+
+# An operator decides, with a command or on the dashboard.
+
+RETRY: Final = sql(
+    "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6),"
+    f" created_at = IF(state = '{RowState.REFUSED}', due_at, created_at), state = '{RowState.WAITING}', reason = NULL,"
+    " chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
+    f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
+)
+"""Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
+age after a person has decided to retry it. IGNORE lets a waiting row keep an impossible date."""
+DISCARD: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.DISCARDED}'"
+    f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
+)
+DISCARD_BLOCKED: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', due_at = UTC_TIMESTAMP(6)"
+    f" {BLOCKED_ROW}"
+)
+RESUBMIT: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.WAITING}'"
+    f" {WHERE_KEYS} AND state = '{RowState.SUBMITTED}'"
+)
+
+# A stored result, a check or a replay moves a flow on.
+
+WRITE_STEPS: Final = RepeatedRow(
+    sql(
+        "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
+        " state, reason, created_at, due_at) VALUES ($key, $queue_id, $handler, $request, $bytes, $sha256, $trace,"
+        f" $state, $reason, IF($at < UTC_TIMESTAMP(6) - INTERVAL 1 DAY, $at, UTC_TIMESTAMP(6)), {_PLACE_IN_LINE})"
+        " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
+    )
+)
+"""The first task with a key counts, as for every derived key. An old end keeps its age, so that the relay asks a person
+if Orbit's retention may have removed the step that a replay writes again."""
+RELEASE: Final = sql(
+    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = $state, reason = $reason,"
+    f" created_at = UTC_TIMESTAMP(6), due_at = {_PLACE_IN_LINE} {RELEASABLE_ROW}"
+)
+"""`$state` is WAITING, or REFUSED if a replay must first compare the task with Orbit."""
+SEND_COPY: Final = sql(
+    "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
+    " state, created_at, due_at) SELECT * FROM (SELECT $copy AS copy_key, queue_id, handler, request, request_bytes,"
+    f" request_sha256, trace, '{RowState.WAITING}' AS copy_state, UTC_TIMESTAMP(6) AS copy_created_at,"
+    f" {_PLACE_IN_LINE} AS copy_due_at FROM receiver_outbox {RELEASABLE_ROW}) AS copied"
+    " ON DUPLICATE KEY UPDATE operation_key = $copy"
+)
+REFUSE_BLOCKED: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.REFUSED}', reason = $reason,"
+    f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW}"
+)
+DISCARD_SUPERSEDED: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
+    f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
+)
+FOLLOW_TEXT: Final = (
+    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET task_id = %(task_id)s, reason = %(reason)s,"
+    f" due_at = IF(state = '{RowState.WAITING}', UTC_TIMESTAMP(6), due_at), state = '{RowState.SUBMITTED}',"
+    " chosen_queue_id = IF(queue_id = '', %(queue_id)s, chosen_queue_id)"
+    " WHERE operation_key = %(key)s AND queue_id IN (%(queue_id)s, '')"
+    " AND COALESCE(chosen_queue_id, %(queue_id)s) = %(queue_id)s AND handler = %(handler)s"
+    f" AND state IN ('{RowState.WAITING}', '{RowState.SUBMITTED}')"
+    " AND (%(is_final)s OR task_id IS NULL OR LEFT(task_id, 12) <= LEFT(%(task_id)s, 12))"
+)
+FOLLOW: Final = named(FOLLOW_TEXT)
+"""Let a key's row name a task. Only a success `is_final`. Anything else leaves a newer task in its place, because a
+replay has any order; an id begins with its time."""
+
+# Pruning removes a row that it has locked.
+
+DELETE: Final = sql("DELETE FROM receiver_outbox WHERE operation_key = $key AND queue_id = $queue_id")
+"""By the whole primary key, because for a list or a range, MySQL may also lock the rows beside it."""
+
+# The remaining statements leave the state as it is.
+
+CLAIM: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE},"
+    f" due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {WHERE_KEYS}"
+)
+CLAIM_IN_PLACE: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
+)
+CHOOSE_QUEUE: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
+)
+LEAVE_TO_OPERATOR: Final = sql(
+    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = REPLACE(reason, $unchecked, $why)"
+    f" {WHERE_KEYS} AND state = '{RowState.REFUSED}'"
+)
+NOTE_RESULT_DISCARDED: Final = sql(
+    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason WHERE operation_key = $key"
+    f" AND queue_id IN ($queue_id, '') AND state = '{RowState.SUBMITTED}' AND task_id = $task_id"
+)
+CUT_KEYS: Final = sql(f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}")
+POSTPONE_CHECK: Final = sql(
+    "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = ADDDATE(UTC_TIMESTAMP(6),"
+    f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"
+    f" COALESCE(TIMESTAMPDIFF(SECOND, created_at, UTC_TIMESTAMP(6)), 0))) SECOND) {WHERE_KEYS}"
+)
+"""The pause is the row's age, within limits. IGNORE and COALESCE are for a row with an impossible date."""
+CHECK_NOW: Final = sql(
+    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
+    f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"
+)
