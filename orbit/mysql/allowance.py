@@ -8,6 +8,7 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Never, Protocol, TypeVar
 
+from orbit.backoff import backoff
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 
 if TYPE_CHECKING:
@@ -76,19 +77,20 @@ class Allowance:
         Even within the limit, the server counts a connection for a moment after it was closed. Half of the time is
         left for the transaction.
         """
-        clock, pause_s = asyncio.get_running_loop().time, _FIRST_PAUSE_S
+        clock, failures = asyncio.get_running_loop().time, 0
         until = (clock() + deadline) / 2
         while True:
             try:
                 return await dial(deadline)
             except NotCommitted as error:
+                pause_s = backoff(failures, _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
                 self.crowded = self.crowded or error.errno in _TOO_MANY
                 if error.errno not in _TOO_MANY or clock() + pause_s >= until:
                     raise
             if self._count_unused():
                 await self._close_oldest()
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))  # noqa: S311 - spreads retries, guards nothing
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            failures += 1
 
     @contextmanager
     def keeping_one_more(self) -> Iterator[None]:

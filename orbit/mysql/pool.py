@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
+from orbit.backoff import backoff
 from orbit.mysql.abandoned import Abandoned, committing
 from orbit.mysql.allowance import Allowance, take_turn
 from orbit.mysql.connection.hosts import Hosts
@@ -168,16 +169,17 @@ class LanePool:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget_s
-        pause_s = _FIRST_PAUSE_S
+        failures = 0
         while True:
             try:
                 return await self.run(work, budget_s=deadline - loop.time())
             except NotCommitted as failure:
+                pause_s = backoff(failures, _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
                 delay = random.uniform(0, pause_s)  # noqa: S311 - spreads retries, guards nothing
                 if failure.kind not in _AGAIN or loop.time() + delay >= deadline:
                     raise
             await asyncio.sleep(delay)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            failures += 1
 
     async def close(self) -> None:
         """Close the free lanes now, and the others when they are returned. Safe to repeat."""

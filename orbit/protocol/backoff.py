@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit.backoff import backoff
+
 BASE_S: Final = 0.2
 CEILING_S: Final = 15.0
 LEASED_CEILING_S: Final = 1.0
 """The maximum for a worker with leases. They run out while it waits, so it must notice at once that Orbit is back."""
-# 0.2 s doubled seven times is above the maximum. A larger exponent would only risk an overflow.
-_DOUBLINGS_MAX: Final = 7
 
 
 def reconnect_delay(attempt: int, jitter: float, ceiling_s: float = CEILING_S) -> float:
@@ -20,4 +20,4 @@ def reconnect_delay(attempt: int, jitter: float, ceiling_s: float = CEILING_S) -
     not all reconnect at the same time. The caller starts again at 0 after a welcome. A successful connect is not
     enough, because the server may accept connections and then fail.
     """
-    return jitter * min(ceiling_s, BASE_S * 2.0 ** min(max(attempt, 0), _DOUBLINGS_MAX))
+    return jitter * backoff(attempt, BASE_S, ceiling_s)

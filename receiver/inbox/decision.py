@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from orbit.backoff import backoff
 from orbit.mysql.errors import (
     BUDGET_SPENT,
     DEADLOCK,
@@ -179,7 +180,7 @@ def _refused(state: RetryState, verdict: Exception) -> Release:
 
 def retry_delay(attempt: int) -> float:
     """Return for how many seconds an event waits in Orbit after this attempt has failed: 1, 4, 16, and so on."""
-    return min(LONGEST_DELAY_S, 4.0 ** min(max(attempt - 1, 0), 8))
+    return backoff(attempt - 1, 1.0, LONGEST_DELAY_S, factor=4.0)
 
 
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
@@ -212,7 +213,7 @@ def _after_database_failure(
     if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
         return Pause(Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, state.started)
     first_s, longest_s = _BACKOFF_S[failure.kind]
-    delay_s = min(longest_s, first_s * 2.0 ** min(state.tries - 1, 16)) * (0.5 + conditions.jitter / 2)
+    delay_s = backoff(state.tries - 1, first_s, longest_s, jitter=conditions.jitter)
     if conditions.now + delay_s + SHORTEST_TRY_S > state.deadline:
         return _give_up(state, failure)
     if isinstance(failure, CommitUnconfirmed):

@@ -16,6 +16,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from orbit.backoff import backoff
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
@@ -132,4 +133,4 @@ class Health:
 
 def probe_delay(probes: int, *, jitter: float) -> float:
     """Return the seconds until the next probe: between half and all of a maximum that doubles from 2 to 30."""
-    return min(LONGEST_PROBE_S, FIRST_PROBE_S * 2.0 ** min(probes, 16)) * (0.5 + jitter / 2)
+    return backoff(probes, FIRST_PROBE_S, LONGEST_PROBE_S, jitter=jitter)

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from orbit.backoff import backoff
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
@@ -59,7 +60,7 @@ class LossWatch:
         self._may_start = asyncio.Event()
         self._usable = False
         self._task: asyncio.Task[None] | None = None
-        self._retry_s = EVERY_S
+        self._repairs = 0
         self._retry_at = 0.0
         self.missing: int | None = None
         self.gone = 0
@@ -106,7 +107,8 @@ class LossWatch:
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             await self._repair(self._may_start.set)
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
-            self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
+            self._retry_at = clock() + backoff(self._repairs, EVERY_S, RETRY_MOST_S)
+            self._repairs += 1
             await self._compare()
 
     async def _compare(self) -> None:
@@ -130,5 +132,5 @@ class LossWatch:
             )
         elif self.missing and not missing:
             _log.info("missing events are back")
-            self._retry_at, self._retry_s = 0.0, EVERY_S
+            self._retry_at, self._repairs = 0.0, 0
         self.missing = len(missing)

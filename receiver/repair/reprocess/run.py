@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from orbit.backoff import backoff
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
@@ -223,7 +224,7 @@ class Run:
                 failures += 1
                 if failures == _TRIES or (isinstance(error, NotCommitted) and not error.kind.passes):
                     raise
-                await asyncio.sleep(min(0.05 * 2**failures, 5))
+                await asyncio.sleep(backoff(failures, first_s=0.05, ceiling_s=5))
             self._subjects = max(self._subjects // 2, 1)
 
 
