@@ -23,7 +23,6 @@ from receiver.app.definition import App
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
-from receiver.consume.requested_retries import RequestedRetries
 from receiver.embedded.halt import halt
 from receiver.flows.checks import Checks
 from receiver.handler.router import Router, has_batches
@@ -150,7 +149,7 @@ async def consume(
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
         )
-        early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
+        early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally, admission=admission)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         relay = Relay(
             client,
@@ -213,9 +212,7 @@ async def consume(
                 watches = [
                     outages,
                     early.run(embedded=settings.embedded),
-                    RequestedRetries(client, settings.subscription_id, queue, quarantine, admission).run(
-                        shutdown.drain
-                    ),
+                    early.follow_requests(shutdown.drain),
                     mistakes,
                     relay.run(),
                     relay.lead.run(allowance, shutdown.drain),
