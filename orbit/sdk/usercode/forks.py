@@ -58,10 +58,15 @@ def leave_child(parent: int, error: BaseException | None = None) -> None:
     _exit(code)
 
 
-def _exit(code: int) -> Never:
+def flush_streams() -> None:
+    """Write what `print` has buffered."""
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):
             stream.flush()
+
+
+def _exit(code: int) -> Never:
+    flush_streams()
     os._exit(code & 0xFF)
 
 

@@ -19,7 +19,8 @@ from celery.beat import Service
 from orbit.runtime import lease_clock
 from orbit.runtime.exceptions import class_name, line_among, portable, portable_line
 from orbit.sdk.runner.processes.messages import Reader, frame
-from orbit.sdk.runner.processes.server import INTERRUPT, ForkServer, flush_streams
+from orbit.sdk.runner.processes.server import INTERRUPT, ForkServer
+from orbit.sdk.usercode.forks import flush_streams
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

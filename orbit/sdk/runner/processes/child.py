@@ -21,9 +21,9 @@ from orbit.sdk.runner.invocation import Invocation, context_of
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.limits import OwnLimits
 from orbit.sdk.runner.processes.messages import Done, Job, Reader, Times, frame
-from orbit.sdk.runner.processes.server import INTERRUPT, Links, flush_streams
+from orbit.sdk.runner.processes.server import INTERRUPT, Links
 from orbit.sdk.runner.registry import Registry
-from orbit.sdk.usercode.forks import separate_grandchildren
+from orbit.sdk.usercode.forks import flush_streams, separate_grandchildren
 
 _log = logging.getLogger(__name__)
 

@@ -9,7 +9,6 @@ import select
 import signal
 import socket
 import struct
-import sys
 import time
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +25,7 @@ from orbit.sdk.runner.processes.family import adopt_orphans, die_with_parent, gr
 from orbit.sdk.runner.processes.inherited import disconnect, tell_multiprocessing, unqueue_logs
 from orbit.sdk.runner.processes.loops import idle_loops, renew
 from orbit.sdk.runner.processes.messages import Exit, Times, frame, socket_pair
+from orbit.sdk.usercode.forks import flush_streams
 
 INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
 """The signal that makes a child raise an exception. Windows has none, and no forks either."""
@@ -136,13 +136,6 @@ def _allow_descriptors(more: int) -> None:
         wanted = soft + more if hard == resource.RLIM_INFINITY else min(hard, soft + more)
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-
-
-def flush_streams() -> None:
-    """Write what `print` has buffered."""
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(Exception):
-            stream.flush()
 
 
 def _fork(main: Callable[[], None]) -> int:
