@@ -7,24 +7,57 @@ forks afterwards would give that connection to all its workers, and they would r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from asgiref.sync import AsyncToSync
 from django.db import Error, InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
 from receiver.django.installed import alias
-from receiver.outbox.idle import ANSWER_S, LOCK_S, insert_alone, read_alone, transaction_on
+from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
 from receiver.outbox.insert import Write
-from receiver.outbox.outages import NoPrimary, is_waiting
-from receiver.records.outbox.errors import outbox_advice
+
+T = TypeVar("T")
 
 _BUSY_S: Final = 10
 _LOST: Final = (InterfaceError, OperationalError)
+
+
+class DjangoConnections(OwnConnections):
+    """The pool with Django's settings and backend."""
+
+    error = Error
+    retry_on = _LOST
+
+    def __init__(self) -> None:
+        settings = connections.settings[alias()]
+        self.database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # tests change the name
+
+    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+        """Like `commit`, but a lost connection raises `failure`."""
+        with _unconfirmed_as(failure):
+            self._run(partial(self.commit, row, before))
+
+    def _connect(self) -> Any:
+        connection = connections.create_connection(alias())
+        connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
+        connection.inc_thread_sharing()  # one thread after the other borrows it
+        if _is_plain(connection):
+            _set_deadlines(connection)
+        return connection
+
+    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
+        outbox.insert(row, connection, before)
+
+    def _run(self, function: Callable[[], T]) -> T:
+        if not _on_loop():
+            return function()
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(function).result()
 
 
 def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
@@ -33,16 +66,6 @@ def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[
         _beside_loop(row, failure, before)
     else:
         _write(row, failure, before)
-
-
-def send_alone(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
-    """Commit a task on a connection of our own, even if the caller has a transaction. Raises as `send` does."""
-    with _unconfirmed_as(failure):
-        if _on_loop():
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(_commit_on_own_connection, row, before).result()
-        else:
-            _commit_on_own_connection(row, before)
 
 
 def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
@@ -58,19 +81,7 @@ def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
                 connection.close()
         else:
             return
-    _commit_on_own_connection(row, before)
-
-
-def fetch_alone(query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
-    """Return the rows of a query, read on a connection of our own. Raises `failure` after an error of the database."""
-    read = partial(read_alone, _database(), _connect, (query, values), _LOST, needs_primary=is_waiting())
-    try:
-        if _on_loop():
-            with ThreadPoolExecutor(1) as thread:
-                return thread.submit(read).result()
-        return read()
-    except (Error, NoPrimary) as error:
-        raise failure(outbox_advice(error) or str(error)) from error
+    DjangoConnections().commit(row, before)
 
 
 def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write]) -> None:
@@ -87,7 +98,7 @@ def _beside_loop(row: dict[str, Any] | None, failure: type[Exception], before: S
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
         job = AsyncToSync.executors.current.submit(_write, row, failure, before)
     if job is None:
-        send_alone(row, failure, before)
+        DjangoConnections().send(row, failure, before)
         return
     if not wait([job], _BUSY_S).done and job.cancel():  # that thread may be waiting for the loop that this blocks
         raise failure("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
@@ -101,28 +112,6 @@ def _on_loop() -> bool:
     except RuntimeError:
         return False
     return True
-
-
-def _commit_on_own_connection(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
-    def insert(connection: Any) -> None:
-        with transaction_on(connection) if len(before) + (row is not None) > 1 else nullcontext():
-            outbox.insert(row, connection, before)
-
-    insert_alone(_database(), _connect, insert, _LOST)
-
-
-def _database() -> tuple[object, ...]:
-    settings = connections.settings[alias()]
-    return tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # Django's tests change the name
-
-
-def _connect() -> Any:
-    connection = connections.create_connection(alias())
-    connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
-    connection.inc_thread_sharing()  # one thread after the other borrows it
-    if _is_plain(connection):
-        _set_deadlines(connection)
-    return connection
 
 
 def _is_plain(connection: Any) -> bool:

@@ -7,7 +7,7 @@ request, keys         the row of a task, and its key if it is submitted without 
 after                 the row of a task that waits for others
 insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
 order                 the place of a new row in the relay's line, and how late a waiting row is
-alone, idle           commits a task by itself, and keeps the connections for that
+connections, alone    blocking connections of our own: their pool, and those that use a DSN
 outages               when a running task waits for MySQL to take what it sends
 tenants               which outbox gets a task after its connection has changed to another database
 progress              the query with which the application reads a task's state and result

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-import pymysql
-
-from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.config.logins import load_dsn
+from receiver.outbox.alone import single_connection
 from receiver.outbox.insert import insert_for
 from receiver.outbox.outages import is_outage
 
@@ -45,15 +43,14 @@ class Writer(Protocol):
 class _OwnWriter:
     """Connects at its first statement, so that the application's code before that may take its time."""
 
-    def __init__(self) -> None:
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
         self.connection: Any = None
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         if self.connection is None:
-            dsn = load_dsn(os.environ)
-            self.connection = connect(
-                dsn, autocommit=False, row_lock_s=_LOCK_S, metadata_lock_s=_LOCK_S, answer_s=_ANSWER_S
-            )
+            opening = single_connection(load_dsn(os.environ), autocommit=False, lock_s=_LOCK_S, answer_s=_ANSWER_S)
+            self.connection = self._stack.enter_context(opening)
             self.connection.query(SET_SILENCE)
         with self.connection.cursor() as cursor:
             cursor.execute(sql, values)
@@ -69,15 +66,11 @@ class _OwnWriter:
 @contextmanager
 def own_transaction() -> Iterator[Writer]:
     """Commit a block on a new connection, which finds the primary anew after a failover. Raises the driver's errors."""
-    writer = _OwnWriter()
-    try:
+    with ExitStack() as stack:
+        writer = _OwnWriter(stack)
         yield writer
         if writer.connection is not None:
             writer.connection.commit()
-    finally:
-        if writer.connection is not None:
-            with suppress(pymysql.MySQLError):
-                writer.connection.close()
 
 
 def may_pass(error: BaseException | None) -> bool:

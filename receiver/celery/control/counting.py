@@ -18,9 +18,9 @@ from orbit.runtime.settings import SettingsError
 from receiver.app.queues import version_of
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages.conversion import CARRIER, LARGE, PAYLOAD_VERSION
+from receiver.celery.sending.alone import own_connections
 from receiver.celery.sending.refused import NotOffered
 from receiver.django.installed import django_settings, is_configured
-from receiver.outbox import alone
 from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
 from receiver.outbox.rows import RECEIVED_QUEUES
 
@@ -140,8 +140,4 @@ def _count_rows(query: str, name: str, queue_id: str, **more: object) -> int:
 
 
 def _fetch(query: str, **values: object) -> list[tuple[Any, ...]]:
-    if is_configured():
-        from receiver.django.sending import fetch_alone
-
-        return fetch_alone(query, values, OperationalError)
-    return alone.fetch(query, values, OperationalError)
+    return own_connections().fetch(query, values, OperationalError)

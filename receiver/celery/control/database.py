@@ -6,14 +6,13 @@ It connects as a worker does, also with Django, whose connections refuse SQL in 
 from __future__ import annotations
 
 import os
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
 from kombu.exceptions import OperationalError
 from kombu.utils import json
 
-from orbit.mysql.connection.blocking import connect
 from orbit.mysql.connection.primary import is_on_primary
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
@@ -23,6 +22,7 @@ from receiver.celery.sending.refused import NotOffered
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import alias, django_settings, is_configured
+from receiver.outbox.alone import single_connection
 from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
 from receiver.outbox.rows import RECEIVED_QUEUES
 
@@ -77,14 +77,8 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
 def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
     dsn = _dsn_of_django() if is_configured() else load_dsn(os.environ)
     try:
-        connection = connect(
-            dsn, autocommit=autocommit, row_lock_s=_WAIT_S, metadata_lock_s=_WAIT_S, answer_s=2 * _WAIT_S
-        )
-        try:
+        with single_connection(dsn, autocommit=autocommit, lock_s=_WAIT_S, answer_s=2 * _WAIT_S) as connection:
             yield connection.cursor()
-        finally:
-            with suppress(pymysql.MySQLError):
-                connection.close()
     except pymysql.MySQLError as error:
         if error.args and error.args[0] in _NEEDS:
             raise NotOffered(as_typed(f"remote control needs {_NEEDS[error.args[0]]}")) from error

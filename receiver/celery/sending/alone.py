@@ -18,30 +18,34 @@ from receiver.celery.sending import outages
 from receiver.django.installed import alias, is_configured
 
 if TYPE_CHECKING:
+    from receiver.outbox.connections import OwnConnections
     from receiver.outbox.insert import Write
 
 _IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 
 
+def own_connections() -> OwnConnections:
+    """Return the pool of this process, which by itself never waits for the end of an outage. Raises SettingsError."""
+    if is_configured():
+        from receiver.django.sending import DjangoConnections
+
+        return DjangoConnections()
+    from receiver.outbox.alone import DSNConnections
+
+    return DSNConnections()
+
+
 def commit(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
     """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
-    if is_configured():
-        from receiver.django.sending import send_alone as send
-    else:
-        from receiver.outbox.alone import commit as send
     # In an empty context, because a result function may not write through another connection, and this one is meant.
     with _for_backend() if row is None else nullcontext():
-        outages.call(Context().run, send, row, OperationalError, before)
+        outages.call(Context().run, lambda: own_connections().send(row, OperationalError, before))
 
 
 def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
     """Return the committed rows of a query. Raises kombu's OperationalError."""
-    if is_configured():
-        from receiver.django.sending import fetch_alone as read
-    else:
-        from receiver.outbox.alone import fetch as read
     with _for_backend():
-        return outages.call(read, query, values, OperationalError)
+        return outages.call(lambda: own_connections().fetch(query, values, OperationalError))
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from kombu.exceptions import OperationalError
 from orbit.mysql.connection.blocking import connect
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.celery.sending import outages
-from receiver.outbox.alone import commit
+from receiver.outbox.alone import DSNConnections
 from receiver.outbox.outages import Waiter, waiting
 
 
@@ -23,9 +23,9 @@ def pauses_until_the_error(monkeypatch, dsn):
 
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
     with waiting(Waiter(pause)), pytest.raises(OperationalError):
-        outages.call(commit, {}, OperationalError)
+        outages.call(DSNConnections().send, {}, OperationalError)
     with pytest.raises(OperationalError):  # outside of a task, there is no further pause
-        outages.call(commit, {}, OperationalError)
+        outages.call(DSNConnections().send, {}, OperationalError)
     return len(pauses)
 
 

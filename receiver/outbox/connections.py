@@ -1,0 +1,121 @@
+"""Blocking connections of our own, for a caller that cannot await and must not join the application's transaction.
+
+`alone` opens them with ORBIT_RECEIVER_DSN, and `receiver.django.sending` with Django's settings. No two processes ever
+use the same one. They are kept by process id, because a server such as uWSGI forks without running Python's hooks.
+"""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
+from queue import Empty, Full, LifoQueue
+from typing import Any, Final, TypeVar
+
+from receiver.outbox.insert import Write
+from receiver.outbox.outages import NoPrimary, is_waiting
+from receiver.records.outbox.errors import outbox_advice
+
+T = TypeVar("T")
+
+LOCK_S: Final = 10
+ANSWER_S: Final = 2 * LOCK_S
+"""The deadline for each answer. MySQL ends a wait for a lock sooner, so that this does not look like an outage."""
+
+_IDLE_MOST: Final = 8
+_idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
+"""Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
+
+
+class OwnConnections(ABC):
+    """A pool of connections with autocommit. Make an instance for each call, so that it has the current settings."""
+
+    database: Hashable
+    """Instances with the same value share their idle connections."""
+    error: type[Exception]
+    """The base class of the driver's errors."""
+    retry_on: tuple[type[Exception], ...]
+
+    @abstractmethod
+    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+        """Like `commit`, but raises `failure` for the errors in `retry_on`."""
+
+    def commit(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+        """Commit statements, and a task's row if there is one. After a driver's error, the task may be there."""
+
+        def write(connection: Any, _is_new: bool) -> None:
+            if len(before) + (row is not None) <= 1:
+                self._insert(row, connection, before)
+                return
+            with connection.cursor() as cursor:  # after an error, `_borrow` rolls back by closing the connection
+                cursor.execute("BEGIN")
+                self._insert(row, connection, before)
+                cursor.execute("COMMIT")
+
+        self._borrow(write)
+
+    def fetch(self, query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
+        """Return the committed rows of a query from the primary. Raises `failure` after an error of the database.
+
+        Each read asks for the primary, because even one stale answer would fail a task whose message or chord it lacks.
+        If a new connection is read-only too, that is an outage for a caller that waits for MySQL. Any other gets the
+        rows of that server, so that a view can still show results during maintenance.
+        """
+        from orbit.mysql.connection.primary import is_on_primary  # most senders never read
+
+        needs_primary = is_waiting()
+
+        def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
+            if (needs_primary or not is_new) and not is_on_primary(connection):
+                raise NoPrimary("the server is read-only, so its rows may be out of date")
+            with connection.cursor() as cursor:
+                cursor.execute(query, values)
+                return list(cursor.fetchall())
+
+        try:
+            return self._run(lambda: self._borrow(read))
+        except (self.error, NoPrimary) as error:
+            raise failure(outbox_advice(error) or str(error)) from error
+
+    @abstractmethod
+    def _connect(self) -> Any:
+        """Return a new connection."""
+
+    @abstractmethod
+    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
+        """Execute `before`, and the INSERT of a row if there is one."""
+
+    def _run(self, function: Callable[[], T]) -> T:
+        """Call a function in a thread that may use these connections."""
+        return function()
+
+    def _borrow(self, use: Callable[[Any, bool], T]) -> T:
+        """Call `use` with an idle or a new connection, and with whether it is new.
+
+        After an error in `retry_on`, there is a second try with a new connection. A task keeps its key, so this also
+        settles an INSERT that got no answer.
+        """
+        idle = _idle.setdefault((os.getpid(), self.database), LifoQueue(_IDLE_MOST))
+        errors: tuple[type[Exception], ...] = (*self.retry_on, NoPrimary)
+        for last in (False, True):
+            connection = None
+            try:
+                with suppress(Empty):
+                    connection = None if last else idle.get_nowait()
+                if is_new := connection is None:
+                    connection = self._connect()
+                result = use(connection, is_new)
+                with suppress(Full):
+                    idle.put_nowait(connection)
+                    connection = None
+            except errors:
+                if last:
+                    raise
+            else:
+                break
+            finally:
+                if connection is not None:
+                    with suppress(*errors):
+                        connection.close()
+        return result
