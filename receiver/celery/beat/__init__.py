@@ -7,7 +7,7 @@ child has nothing that is not in the database, and whatever goes wrong, it is ki
 That also settles a COMMIT that got no answer.
 
 turns           the worker's side: wait for the lease, keep it while the child works, and give it up
-lease           the statements of the lease, which `receiver.records.beat` describes
+lease           the statements of the lease, which `receiver.records.beat.reading` describes
 process         the child, and the worker's handle of it
 schedulers      which of Celery's schedulers can take turns, and the class that does so
 committing      makes a scheduler commit each run

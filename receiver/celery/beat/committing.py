@@ -17,16 +17,16 @@ from celery.schedules import schedstate
 
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
-from receiver.celery.beat import entries, lease
 from receiver.celery.beat.connections import may_pass, own_transaction
 from receiver.celery.sending import writing
+from receiver.records.beat import entries, lease
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
     from receiver.celery.beat.connections import Writer
-    from receiver.celery.beat.entries import Row
+    from receiver.records.beat.entries import Row
 
 AGAIN_S: Final = 1.0
 """How soon the scheduler looks again at a row that another transaction holds."""

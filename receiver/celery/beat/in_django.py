@@ -15,21 +15,21 @@ from django.db.backends.signals import connection_created
 from django.db.models.signals import post_save
 from kombu.utils import json
 
-from receiver.celery.beat import entries
 from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.connections import SET_SILENCE
 from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
-from receiver.records.beat import MOST_ENTRIES
+from receiver.records.beat import entries
+from receiver.records.beat.reading import MOST_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.celery.beat.committing import Run
     from receiver.celery.beat.connections import Writer
-    from receiver.celery.beat.entries import Row
     from receiver.outbox.insert import Write
+    from receiver.records.beat.entries import Row
 
 _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 

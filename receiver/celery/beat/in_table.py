@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
-from receiver.celery.beat import entries
 from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.connections import own_transaction
+from receiver.records.beat import entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from receiver.celery.beat.committing import Run
     from receiver.celery.beat.connections import Writer
-    from receiver.celery.beat.entries import Row
+    from receiver.records.beat.entries import Row
 
 _log: Final = get_logger(__name__)
 

@@ -12,11 +12,11 @@ from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.beat.committing import Committing
-from receiver.celery.beat.entries import shown_name
 from receiver.celery.beat.in_table import InTable
 from receiver.celery.messages import encrypted
 from receiver.django.installed import APP, is_running
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
+from receiver.records.beat.entries import shown_name
 
 _OF_DJANGO: Final = "django_celery_beat.schedulers"
 _INSTEAD: Final = "run `celery beat` as a process of its own"

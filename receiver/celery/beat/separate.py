@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError
 from orbit.runtime.settings import unless_blank
 from receiver.celery.sending import alone
 from receiver.django.installed import receiver_name
-from receiver.records.beat import LEASE_NAME, lease_of
+from receiver.records.beat.reading import LEASE_NAME, lease_of
 
 LOOK_S: Final = 60
 """The least time between two looks at the lease."""

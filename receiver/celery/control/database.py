@@ -17,7 +17,6 @@ from orbit.mysql.connection.primary import is_on_primary
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
-from receiver.celery.control import table
 from receiver.celery.sending.refused import NotOffered
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
@@ -25,6 +24,7 @@ from receiver.django.installed import alias, django_settings, is_configured
 from receiver.outbox.alone import single_connection
 from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
 from receiver.outbox.rows import RECEIVED_QUEUES
+from receiver.records import control as table
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator

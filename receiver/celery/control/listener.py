@@ -13,7 +13,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
-from receiver.celery.control import table
+from receiver.records import control as table
 from receiver.records.access import again, if_migrated
 
 if TYPE_CHECKING:

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from receiver.records import state
 from receiver.records.access import sql
-from receiver.records.beat import LEASE_NAME, Holder, lease_of
+from receiver.records.beat.reading import LEASE_NAME, Holder, lease_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.transaction import Transaction
     from receiver.celery.beat.connections import Writer
-    from receiver.records.beat import Lease
+    from receiver.records.beat.reading import Lease
 
 _TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (

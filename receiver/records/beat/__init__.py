@@ -1,0 +1,1 @@
+"""What `receiver work --beat` stores."""
