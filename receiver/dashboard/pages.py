@@ -25,7 +25,7 @@ from receiver.observe.tasks.lists import page_of
 from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import summary_of, verdict_on
-from receiver.records.beat.reading import MOST_ENTRIES
+from receiver.records.beat.entries import MOST_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -8,7 +8,8 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.protocol.json.values import format_time
 from receiver.records import state
-from receiver.records.beat.reading import LEASE_NAME, read_entries, read_lease
+from receiver.records.beat.entries import read_entries
+from receiver.records.beat.lease import LEASE_NAME, read_lease
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -16,7 +17,8 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.records.beat.reading import BeatEntry, Lease
+    from receiver.records.beat.entries import BeatEntry
+    from receiver.records.beat.lease import Lease
 
 GAP_S: Final = 60.0
 """A shorter time with nobody in charge is a takeover or a restart. A task in the outbox may wait just as long."""

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
-    from receiver.records.beat.reading import Lease
+    from receiver.records.beat.lease import Lease
     from receiver.restore.watch import LossWatch
 
 ANSWER_S: Final = 2.0

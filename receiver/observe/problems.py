@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.outbox.rows import Listed, Summary
-    from receiver.records.beat.reading import Lease
+    from receiver.records.beat.lease import Lease
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""

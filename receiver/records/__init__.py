@@ -9,7 +9,10 @@ event_sql, view_sql   the SQL of the inbox and of the views, apart from the stor
 body                  the text of a stored event, whole or pruned
 queries               read-only queries for commands and the page
 state                 the receiver's notes in `receiver_state`
-beat                  who runs Celery's scheduler, and its entries
+quarantine            the events that were refused
+fence                 the row that shows a restore
+control               the commands and replies of Celery's remote control
+beat/                 who runs Celery's scheduler, and its entries
 revocations/          the tasks that an application has cancelled
 outbox/               the tasks that an application has committed
 """

@@ -1,9 +1,11 @@
-"""The statements for `receiver_control`. The mailbox of a command is its exchange, and that of a reply is its ticket.
+"""`receiver_control`: Celery's commands and replies. A command's mailbox is its exchange, and a reply's is its ticket.
+
+    no row ──ADD──▶ readable ──after LIFETIME_S──▶ expired ──OVERWRITE──▶ readable
 
 A writer overwrites a row that has expired, and only adds one if there is none. So the table has as many rows as there
 were messages in its busiest minute, and needs no DELETE. Writers skip locked rows, so a frozen one holds up no other.
 
-A reader remembers ids instead of a position: a row that commits late is as new as any other.
+A reader locks nothing. It remembers ids instead of a position: a row that commits late is as new as any other.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -12,15 +14,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
-from kombu.utils import json
-
 from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from orbit.mysql.statement import Parameter
-    from receiver.celery.messages.conversion import Message
 
 LIFETIME_S: Final = 60
 """How long a message can be read. Only the database's clock decides that."""
@@ -44,14 +43,6 @@ READ: Final = sql(
     " AND created_at > UTC_TIMESTAMP(6) - INTERVAL $age_us MICROSECOND AND message_id NOT IN ($seen)"
     f" ORDER BY expires_at LIMIT {PAGE}"
 )
-
-
-def text_of(message: Message) -> str:
-    """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
-    text: str = json.dumps(message)
-    if len(text) > MESSAGE_BYTES:
-        raise ValueError(f"a message of remote control can have {MESSAGE_BYTES} bytes, but this one has {len(text)}")
-    return text
 
 
 def new_row(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:

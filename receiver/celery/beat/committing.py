@@ -25,8 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
-    from receiver.celery.beat.connections import Writer
-    from receiver.records.beat.entries import Row
+    from receiver.records.beat.entries import Row, Writer
 
 AGAIN_S: Final = 1.0
 """How soon the scheduler looks again at a row that another transaction holds."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.config.logins import load_dsn
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.outbox.insert import Write
+    from receiver.records.beat.entries import Writer
 
 SILENCE_S: Final = 10
 """MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
@@ -28,16 +29,6 @@ _LOCK_S: Final = SILENCE_S + 2
 _ANSWER_S: Final = _LOCK_S + 2
 _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 """The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
-
-
-class Writer(Protocol):
-    """An open transaction. Its methods raise the errors of its driver, or of Django."""
-
-    def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
-        """Execute a statement with parameters such as `%(name)s`, and return its rows."""
-
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
-        """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
 
 
 class _OwnWriter:

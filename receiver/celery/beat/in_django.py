@@ -21,15 +21,14 @@ from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.records.beat import entries
-from receiver.records.beat.reading import MOST_ENTRIES
+from receiver.records.beat.entries import MOST_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.celery.beat.committing import Run
-    from receiver.celery.beat.connections import Writer
     from receiver.outbox.insert import Write
-    from receiver.records.beat.entries import Row
+    from receiver.records.beat.entries import Row, Writer
 
 _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 

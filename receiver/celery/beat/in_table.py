@@ -18,8 +18,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from receiver.celery.beat.committing import Run
-    from receiver.celery.beat.connections import Writer
-    from receiver.records.beat.entries import Row
+    from receiver.records.beat.entries import Row, Writer
 
 _log: Final = get_logger(__name__)
 

@@ -14,15 +14,11 @@ from kombu.exceptions import OperationalError
 from orbit.runtime.settings import unless_blank
 from receiver.celery.sending import alone
 from receiver.django.installed import receiver_name
-from receiver.records.beat.reading import LEASE_NAME, lease_of
+from receiver.records.beat.lease import LEASE_NAME, OF_ALL_QUEUES, lease_of
 
 LOOK_S: Final = 60
 """The least time between two looks at the lease."""
 
-_LEASES: Final = (
-    "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
-    " WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
-)
 _OF_WORKER: Final = "receiver.celery.beat.process"
 
 _standard_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
@@ -37,7 +33,7 @@ def warn_of_workers() -> None:
     _next_look_at = time.monotonic() + LOOK_S
     wanted = {"consumer_name": unless_blank(os.environ, "RECEIVER_NAME") or receiver_name(), "name": LEASE_NAME}
     with suppress(OperationalError):  # a sender's account need not read this table
-        for lease in (lease_of(*row) for row in alone.fetch(_LEASES, wanted)):
+        for lease in (lease_of(*row) for row in alone.fetch(OF_ALL_QUEUES, wanted)):
             if lease.is_held:
                 _standard_log.error(
                     "The worker %s runs a scheduler too, so entries that both have are sent twice. Stop celery beat.",

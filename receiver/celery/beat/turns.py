@@ -16,7 +16,7 @@ from receiver.app.tables import check_tables
 from receiver.celery.beat import schedulers
 from receiver.celery.beat.process import Child, fork_server
 from receiver.records.beat import lease
-from receiver.records.beat.reading import LEASE_S, read_lease
+from receiver.records.beat.lease import LEASE_S, read_lease
 from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:

@@ -1,7 +1,6 @@
 """Celery's remote control. The commands and replies of kombu's mailbox pass through the table `receiver_control`.
 
-table      the statements, and why the table stays small
-replies    a reply as a message
+replies    a reply as a message, and a message as text
 client     sends a command, and collects its replies
 database   the client's own connection
 listener   lets a worker poll for commands, and writes its replies

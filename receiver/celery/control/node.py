@@ -16,11 +16,10 @@ from kombu.utils import json
 from orbit.sdk.usercode.django import fresh_connections
 from receiver.celery import backend
 from receiver.celery.control import counting, peers
-from receiver.celery.control.replies import reply_message
+from receiver.celery.control.replies import reply_message, text_of
 from receiver.celery.messages.conversion import received
 from receiver.celery.sending import revoking
 from receiver.celery.sending.refused import check_offered
-from receiver.records.control import text_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""A reply as the message that kombu's mailbox expects."""
+"""A reply as the message that kombu's mailbox expects, and the stored text of a message."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from base64 import b64encode
 from typing import TYPE_CHECKING, Any
 
 from kombu import serialization
+from kombu.utils import json
 from kombu.utils.encoding import ensure_bytes
+
+from receiver.records.control import MESSAGE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -24,3 +27,11 @@ def reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> M
         "headers": {"ticket": ticket, "clock": mailbox.clock.forward()},
         "properties": {"body_encoding": "base64", "delivery_tag": ticket, "delivery_info": {}},
     }
+
+
+def text_of(message: Message) -> str:
+    """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
+    text: str = json.dumps(message)
+    if len(text) > MESSAGE_BYTES:
+        raise ValueError(f"a message of remote control can have {MESSAGE_BYTES} bytes, but this one has {len(text)}")
+    return text

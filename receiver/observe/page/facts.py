@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import Entry
-    from receiver.records.beat.reading import Lease
+    from receiver.records.beat.lease import Lease
     from receiver.records.queries import StoredEvent, Tables
     from receiver.settings import ConsumeSettings
 

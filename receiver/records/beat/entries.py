@@ -6,17 +6,21 @@ from __future__ import annotations
 import hashlib
 import re
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import pymysql
 
 from orbit.mysql.errors import TABLE_DENIED
 from orbit.runtime.exceptions import class_name
+from receiver.records.access import sql
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from receiver.celery.beat.connections import Writer
+    from orbit.mysql.transaction import Transaction
+    from receiver.records.access import Write
+
+MOST_ENTRIES: Final = 1000
 
 _OBSTACLE: Final = "the entry "
 """Begins an `error` that lasts as long as its cause. Any other is the class of the exception of the last run."""
@@ -32,6 +36,10 @@ _READ: Final = (
     "SELECT entry_id, name, task, schedule, last_run_at, runs, error, removed_at IS NOT NULL FROM receiver_beat"
     f" WHERE {_SCOPE} AND ({_FORGOTTEN}) IS NOT TRUE"
 )
+_ENTRIES: Final = sql(
+    "SELECT name, task, schedule, last_run_at, runs, error FROM receiver_beat WHERE $scope AND removed_at IS NULL"
+    " ORDER BY name, entry_id LIMIT $most"
+)
 _LOCK_RUNS: Final = f"SELECT runs FROM receiver_beat WHERE {_ENTRY} FOR UPDATE"
 _WRITE: Final = (
     "INSERT INTO receiver_beat (consumer_name, queue_id, entry_id, name, task, schedule, last_run_at, runs, error)"
@@ -42,6 +50,16 @@ _WRITE: Final = (
 _SET_ERROR: Final = f"UPDATE receiver_beat SET error = %(error)s WHERE {_ENTRY}"
 _MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) WHERE {_ENTRY}"
 _DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_FORGOTTEN} LIMIT 1000"
+
+
+class Writer(Protocol):
+    """An open transaction. Its methods raise the errors of its driver, or of Django."""
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        """Execute a statement with parameters such as `%(name)s`, and return its rows."""
+
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+        """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
 
 
 class Row(NamedTuple):
@@ -55,6 +73,18 @@ class Row(NamedTuple):
     runs: int
     error: str | None = None
     is_removed: bool = False
+
+
+class BeatEntry(NamedTuple):
+    """An entry of the schedule, as `status` and the dashboard show it."""
+
+    name: str
+    task: str
+    schedule: str
+    last_run_at: datetime | None
+    runs: int
+    error: str | None
+    """The class of the exception, if the last run could not be sent, or what keeps the entry from running."""
 
 
 def id_of(name: str) -> str:
@@ -82,6 +112,15 @@ def invalid(error: Exception) -> str:
 
 def _fitting(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()[:_TEXT_LENGTH]
+
+
+async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MOST_ENTRIES) -> list[BeatEntry]:
+    """Return the first entries by name. Only call this if there is a lease, because the table may be missing."""
+    rows = await transaction.fetch(_ENTRIES, {**scope, "most": most})
+    return [
+        BeatEntry(name, task, schedule, last_run_at.replace(tzinfo=UTC) if runs else None, runs, error)
+        for name, task, schedule, last_run_at, runs, error in rows
+    ]
 
 
 def read(writer: Writer, scope: Mapping[str, str], remember_s: int) -> dict[str, Row]:

@@ -1,8 +1,12 @@
-"""Take, renew, check and give up the lease. Each of these locks its row, so they happen one after the other."""
+"""Who runs Celery's scheduler: the value `beat` in `receiver_state`.
+
+The lease lasts for `LEASE_S` from the row's `updated_at`, by the database's clock. Taking, renewing, checking and
+giving it up each lock its row, so they happen one after the other.
+"""
 
 from __future__ import annotations
 
-from datetime import UTC
+from datetime import UTC, datetime, timedelta
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -10,16 +14,20 @@ import msgspec
 from msgspec.structs import replace
 
 from receiver.records import state
-from receiver.records.access import sql
-from receiver.records.beat.reading import LEASE_NAME, Holder, lease_of
+from receiver.records.access import if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.transaction import Transaction
-    from receiver.celery.beat.connections import Writer
-    from receiver.records.beat.reading import Lease
+    from receiver.records.beat.entries import Writer
 
+LEASE_NAME: Final = "beat"
+LEASE_S: Final = 15
+
+_SELECT: Final = "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
+_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> ''")
+OF_ALL_QUEUES: Final = f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
 _TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (
     "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
@@ -27,11 +35,54 @@ _LOCK: Final = (
 )
 
 
+class Holder(msgspec.Struct, frozen=True):
+    """The value of the lease's row: the worker that is in charge, or was last."""
+
+    token: str
+    """Names one turn. It is empty once the worker has given its turn up."""
+    worker: str
+    scheduler: str
+    """The class, as the setting `beat_scheduler` names it."""
+    since: datetime
+    """When the turn began."""
+    failure: str | None = None
+    """Why the last turn that was given up has failed. It stays until a scheduler works again, and has no secret."""
+
+
+class Lease(NamedTuple):
+    """The lease at the time `now`. All times are the database's."""
+
+    holder: Holder
+    renewed_at: datetime
+    now: datetime
+
+    @property
+    def until(self) -> datetime:
+        """When the turn ends unless it is renewed, or when it has ended."""
+        return self.renewed_at + timedelta(seconds=LEASE_S if self.holder.token else 0)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether a worker is in charge."""
+        return self.now < self.until
+
+
 class Candidate(NamedTuple):
     """The names of a worker, and of its scheduler's class."""
 
     worker: str
     scheduler: str
+
+
+def lease_of(value: str, renewed_at: datetime, now: datetime) -> Lease:
+    """Return the lease that a row of `receiver_state` has."""
+    return Lease(msgspec.json.decode(value, type=Holder), renewed_at.replace(tzinfo=UTC), now.replace(tzinfo=UTC))
+
+
+async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Lease | None:
+    """Return the lease, or None if the workers do not use `--beat`."""
+    row = await if_migrated(transaction.fetch_one(_LEASE, {**scope, "name": LEASE_NAME}))
+    return None if row is None else lease_of(*row)
 
 
 def is_available(lease: Lease | None, token: str) -> bool:

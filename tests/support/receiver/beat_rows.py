@@ -5,7 +5,7 @@ from hashlib import sha256
 
 import msgspec
 
-from receiver.records.beat.reading import LEASE_NAME, Holder
+from receiver.records.beat.lease import LEASE_NAME, Holder
 from tests.support.database.admin import sql
 
 JUST_RENEWED = -3600

@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 from celery import chord
 
-from receiver.records.beat.reading import LEASE_NAME
+from receiver.records.beat.lease import LEASE_NAME
 from receiver.setup.binding import DATABASE_ID
 from tests.support.browser import BIDI, SCREENSHOTS, watched
 from tests.support.django_admin.site import PASSWORD, TASKS, installed

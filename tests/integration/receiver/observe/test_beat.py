@@ -5,7 +5,7 @@ import pytest
 
 from receiver.commands.status import collect
 from receiver.observe.beat import BeatRows
-from receiver.records.beat.reading import LEASE_S
+from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.scraped import Scraped
