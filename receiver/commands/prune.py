@@ -17,7 +17,7 @@ from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows
-from receiver.repair.prune import outbox
+from receiver.records.outbox import pruning as outbox
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit.sdk import InvalidConfiguration
 from receiver.encryption.messages import decrypted
+from receiver.records.outbox.pruning import sizes
 from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import REQUESTS, message_in, searched
-from receiver.repair.prune.outbox import sizes
 from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:

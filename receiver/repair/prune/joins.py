@@ -22,7 +22,7 @@ from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.joins.states import CHORD, OPEN, SUCCEEDED, State
-from receiver.repair.prune import outbox
+from receiver.records.outbox import pruning as outbox
 from receiver.repair.prune.awaited import CHORDS_AHEAD_S
 from receiver.repair.prune.chords import Chord, beyond_repair
 from receiver.repair.prune.leftovers import can_run

@@ -19,9 +19,10 @@ from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.records import state
 from receiver.records.access import Rows
+from receiver.records.outbox import pruning as outbox
 from receiver.records.quarantine import State as EntryState
-from receiver.repair.prune import outbox, tasks
 from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune import tasks
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
