@@ -30,7 +30,7 @@ from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.celery.results import chords, contents, members
 from receiver.celery.sending import alone, collecting
 from receiver.flows.end import State
-from receiver.records.joins.chords import NEVER_S
+from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 

@@ -17,7 +17,6 @@ from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows
-from receiver.records.outbox import pruning as outbox
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon
@@ -25,6 +24,7 @@ from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.prune.removal import Cutoffs
+from receiver.repair.prune.steps import outbox_batches, remove_entries
 from receiver.repair.verify.reading import Reader
 from receiver.restore.gone import Gone
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure
@@ -32,7 +32,7 @@ from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from receiver.repair.prune.sweep import Commit
+    from receiver.repair.prune.steps import Commit
     from receiver.settings import Settings
 
 
@@ -101,8 +101,8 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
                 if dry_run:
                     count += len(page)
                     continue
-                for entries in await outbox.in_batches(Rows(lane, {}, CALL_S), page):
-                    count += await deleting.run(partial(outbox.remove, entries), budget_s=CALL_S)
+                for entries in await outbox_batches(Rows(lane, {}, CALL_S), page):
+                    count += await deleting.run(partial(remove_entries, entries), budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise

@@ -2,7 +2,6 @@
 
 It runs once for the whole group, after all functions have returned, so it holds its locks only until the COMMIT.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -12,7 +11,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, proxy
 
-from orbit.mysql.rows import RepeatedRow
 from receiver.flows import joins
 from receiver.flows.decision import is_news
 from receiver.flows.end import carried_by, has_end
@@ -20,10 +18,11 @@ from receiver.outbox import successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.progress import Progress
-from receiver.records.access import named, sql
-from receiver.records.joins import chords
-from receiver.records.joins.states import AFTER, FAILED, SUCCEEDED, State, join_id_of
+from receiver.records.joins import changes, lookups
+from receiver.records.joins.states import FAILED, SUCCEEDED, Join, State, join_id_of
+from receiver.records.outbox import transitions
 from receiver.records.results import rows as results
+from receiver.records.results.statements import WRITE_ENDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set
@@ -34,37 +33,6 @@ if TYPE_CHECKING:
 
 _ASK_AGAIN_S: Final = 5.0
 
-_HAS_TABLES: Final = sql(
-    "SELECT COUNT(*) = 3 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
-    " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
-)
-_JOINS_OF: Final = sql(
-    "SELECT m.join_id, m.member_id, o.state, o.reason FROM receiver_members AS m FORCE INDEX (by_member)"
-    " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
-    " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    " ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
-    f" WHERE m.member_id IN ($keys) AND LEFT(m.join_id, {len(AFTER)}) = '{AFTER}'"
-    " AND j.state IN ('waiting', 'held') AND j.queue_id IN ($queue_id, '')"
-)
-_EXISTING: Final = sql("SELECT join_id FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
-_FOLLOW: Final = named(successors.FOLLOW)
-# The first task with a key counts, as for every derived key. An old end keeps its age, so that the relay asks a person
-# if Orbit's retention may have removed the step that a replay writes again.
-_WRITE_STEPS: Final = RepeatedRow(
-    sql(
-        "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
-        " state, reason, created_at, due_at) VALUES ($key, $queue_id, $handler, $request, $bytes, $sha256, $trace,"
-        " $state, $reason, IF($at < UTC_TIMESTAMP(6) - INTERVAL 1 DAY, $at, UTC_TIMESTAMP(6)),"
-        " SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND))"
-        " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
-    )
-)
-_WRITE_STATES: Final = {
-    False: RepeatedRow(named(results.WRITE_END)),
-    True: RepeatedRow(named(results.WRITE_SECONDHAND_END)),
-}
-"""By `State.secondhand`."""
-_BEGIN_CHORDS: Final = RepeatedRow(named(chords.BEGIN))
 
 _conclusions: Final[WeakKeyDictionary[Transaction, _Conclusion]] = WeakKeyDictionary()
 
@@ -90,7 +58,7 @@ class Concluder:
     async def _is_migrated(self, transaction: Transaction) -> bool:
         """An App works without the tables, and a statement that fails for want of them would end the transaction."""
         if not self._has_tables and time.monotonic() >= self._ask_at:
-            ((self._has_tables,),) = await transaction.fetch(_HAS_TABLES)
+            ((self._has_tables,),) = await transaction.fetch(lookups.TABLES_EXIST)
             self._ask_at = time.monotonic() + _ASK_AGAIN_S
         return bool(self._has_tables)
 
@@ -128,16 +96,16 @@ class _Conclusion:
         if writes := [*_states_of(ends), *follows]:
             await self._tx.together(*writes)
         # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
-        locked = await joins.lock(self._tx, by_key)
-        creation: list[Asked] = [(joins.creation_of(of_chords, queue_id), {})] if of_chords else []
+        locked = await changes.lock(self._tx, by_key)
+        creation: list[Asked] = [(changes.creation_of(of_chords, queue_id), {})] if of_chords else []
         if writes := [*creation, *_steps_of(ends)]:
             await self._tx.together(*writes)
-        locked += await joins.lock(self._tx, of_chords)
+        locked += await changes.lock(self._tx, of_chords)
         counting = [one for one in locked if one.id not in closed]
         await joins.count(self._tx, counting, reports | by_key, may_be_replay=self.replayed)
         for join in locked:
             if join.id in closed:
-                await joins.save(self._tx, join._replace(state=State.CLOSED))
+                await changes.close(self._tx, join)
             # A replay can close a chord before it has released or even written its row. Orbit knows that row's key.
             if join.id in closed or (join.id in begun and join.state == State.CLOSED):
                 await joins.release(self._tx, join, may_be_replay=self.replayed)
@@ -151,7 +119,7 @@ class _Conclusion:
         needed = {join_id_of(one.chord) for _, end in ends for one in end.members if not one.secondhand}
         needed.update(closed, (join_id_of(one.id) for _, end in ends for one in end.chords))
         if others := reported - needed:
-            needed.update(join_id for (join_id,) in await self._tx.fetch(_EXISTING, {"ids": sorted(others)}))
+            needed.update(Join._make(row).id for row in await self._tx.fetch(lookups.BY_ID, {"ids": sorted(others)}))
         return needed
 
     async def _read_keys(self, queue_id: str) -> tuple[dict[str, dict[str, joins.Report]], list[Asked]]:
@@ -163,7 +131,8 @@ class _Conclusion:
                     events[key] = event
         followed = {key for key, one in events.items() if key != one.key or (one.retry_of and one.state == SUCCEEDED)}
         reports: dict[str, dict[str, joins.Report]] = defaultdict(dict)
-        rows = await self._tx.fetch(_JOINS_OF, {"keys": sorted(events), "queue_id": queue_id}) if events else []
+        values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
+        rows = await self._tx.fetch(lookups.WAITING_FOR, values) if events else []
         for join_id, key, in_outbox, reason in rows:
             if Progress(in_outbox, reason, None, None, None, None).set_aside:
                 continue  # the result is that of another task with the same key
@@ -176,7 +145,7 @@ class _Conclusion:
 
 def _follow(key: str, event: Event) -> Asked:
     about = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
-    return _FOLLOW, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
+    return transitions.FOLLOW, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
 
 def _states_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
@@ -193,7 +162,7 @@ def _states_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
             for part in copies[one.id]:
                 states[one.secondhand].append(row | about | {"part": part, "expires_s": results.COPY_S})
     for secondhand, rows in sorted(states.items()):
-        yield _WRITE_STATES[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
+        yield WRITE_ENDS[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
 
 
 def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
@@ -206,9 +175,9 @@ def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
             join = {"join_id": join_id_of(chord.id), "size": chord.size}
             begun.append(join | {"key": chord.step.key, "queue_id": event.queue_id})
     if begun:
-        yield _BEGIN_CHORDS.of(sorted(begun, key=itemgetter("join_id"))), {}
+        yield changes.BEGIN_CHORDS.of(sorted(begun, key=itemgetter("join_id"))), {}
     if steps:
-        yield _WRITE_STEPS.of(sorted(steps, key=itemgetter("key"))), {}
+        yield transitions.WRITE_STEPS.of(sorted(steps, key=itemgetter("key"))), {}
 
 
 def _row_of(step: Step, event: Event) -> dict[str, Any]:

@@ -3,20 +3,20 @@
 The functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is
 locked before its row.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from orbit.mysql.transaction import Transaction
 from receiver.flows import discards, joins
 from receiver.flows.reading import Flows
-from receiver.outbox.after import BLOCKED
 from receiver.outbox.rows import CALL_S
-from receiver.records.access import if_migrated, sql
+from receiver.records.access import if_migrated
+from receiver.records.joins import changes
 from receiver.records.joins.states import CHORD, Join, State
+from receiver.records.outbox import blocked, transitions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,31 +24,19 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
 
-_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
-_THIS: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}'"
-_LOCK_ROW: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE")
-_DISCARD: Final = sql(f"UPDATE {_BY_KEY} SET state = 'discarded', due_at = UTC_TIMESTAMP(6) {_THIS}")
-_CUT_KEYS: Final = sql(
-    f"UPDATE {_BY_KEY} SET request = CONVERT(LEFT(CAST(request AS BINARY), request_bytes) USING utf8mb4) {_THIS}"
-)
-_DISMISS: Final = sql(
-    "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
-    " WHERE join_id IN ($ids) AND state = $state"
-)
-
 
 async def start(lane: Lane | LanePool, join: Join) -> bool:
     """Release a task with `after`, whatever its members say. Return False if it is not blocked any more."""
 
     async def work(tx: Transaction) -> bool:
-        (locked,) = await joins.lock_or_create(tx, [join.id], join.queue_id)
+        (locked,) = await changes.lock_or_create(tx, [join.id], join.queue_id)
         row = {"key": join.key, "queue_id": join.queue_id}
-        is_blocked = bool(await tx.fetch(_LOCK_ROW, row))
+        is_blocked = bool(await tx.fetch(blocked.LOCK_ROW, row))
         if is_blocked:
-            await tx.execute(_CUT_KEYS, row)  # they still follow the request if no worker has made the join
+            await tx.execute(transitions.CUT_KEYS, row)  # they still follow the request if no worker has made the join
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         if is_blocked or locked.state == State.UNKNOWN:
-            await joins.save(tx, locked._replace(state=State.CLOSED))
+            await changes.close(tx, locked)
         return is_blocked
 
     return await lane.run(work, budget_s=CALL_S)
@@ -58,20 +46,21 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
     """Give up a blocked task or a chord's callback. Return False if it is not blocked any more."""
 
     async def discard_row(tx: Transaction) -> bool:
-        return bool((await tx.execute(_DISCARD, {"key": join.key, "queue_id": join.queue_id})).rowcount)
+        answer = await tx.execute(transitions.DISCARD_BLOCKED, {"key": join.key, "queue_id": join.queue_id})
+        return bool(answer.rowcount)
 
     async def with_join(tx: Transaction) -> bool:
         if join.is_chord:  # one that was sent again has another key, and goes on
-            locked = [one for one in await joins.lock(tx, [join.id]) if one.key == join.key]
+            locked = [one for one in await changes.lock(tx, [join.id]) if one.key == join.key]
             # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
             if locked and locked[0].state != State.FAILED:
                 await joins.send_failure(tx, locked[0])
         else:  # a missing one is created, so that no worker makes it meanwhile
-            locked = await joins.lock_or_create(tx, [join.id], join.queue_id)
+            locked = await changes.lock_or_create(tx, [join.id], join.queue_id)
         is_discarded = await discard_row(tx)
         for one in locked:
             if is_discarded or one.state == State.UNKNOWN:
-                await joins.save(tx, one._replace(state=State.CLOSED))
+                await changes.close(tx, one)
         return is_discarded
 
     is_discarded = await if_migrated(lane.run(with_join, budget_s=CALL_S), or_denied=False)
@@ -98,5 +87,5 @@ async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: S
     """Close these chords if they still have this state, and return the ids of their groups."""
     if chords:
         values: dict[str, Any] = {"ids": sorted(join.id for join in chords), "state": state.value}
-        await lane.run(partial(Transaction.execute, statement=_DISMISS, parameters=values), budget_s=CALL_S)
+        await lane.run(partial(Transaction.execute, statement=changes.DISMISS, parameters=values), budget_s=CALL_S)
     return [join.id.removeprefix(CHORD) for join in chords]

@@ -13,10 +13,11 @@ from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, N
 from orbit.mysql.statement import Parameter, Statement, with_names
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
 
 T = TypeVar("T")
 Write: TypeAlias = "tuple[str, Mapping[str, Any]]"
@@ -81,6 +82,16 @@ async def keyset_pages(
     while rows := await fetch(**position):
         position = dict(zip(position, rows[-1], strict=False))
         yield rows
+
+
+async def execute_each(tx: Transaction, statement: Statement, rows: Sequence[Sequence[Any]]) -> int:
+    """Run a statement for each row, whose first columns are its parameters. Return their number. Safe to cancel.
+
+    Pruning so deletes by whole primary keys, because for a list or a range, MySQL may also lock the rows beside it.
+    """
+    if rows:
+        await tx.together(*((statement, dict(zip(statement.names, row, strict=False))) for row in rows))
+    return len(rows)
 
 
 async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False) -> T:

@@ -44,6 +44,12 @@ READ: Final = sql(
     f" ORDER BY expires_at LIMIT {PAGE}"
 )
 
+LOCK_TO_DELETE: Final = sql(
+    "SELECT slot, LENGTH(message) FROM receiver_control FORCE INDEX (by_expiry)"
+    " WHERE expires_at < UTC_TIMESTAMP(6) ORDER BY expires_at LIMIT $most FOR UPDATE SKIP LOCKED"
+)
+DELETE: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
+
 
 def new_row(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:
     """Return the parameters of ADD. OVERWRITE also needs the `slot`."""

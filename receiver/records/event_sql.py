@@ -3,6 +3,7 @@
 
 from typing import Final
 
+from orbit.mysql.statement import Statement
 from receiver.records.access import sql
 from receiver.records.schema import TASK_OF_EVENT
 
@@ -89,3 +90,22 @@ KEYED: Final = sql(
     f" AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('$member')} ORDER BY accepted_at DESC LIMIT 200"
 )
 """Find the newest events with a given key. Only checksums are compared, so events with other keys can be among them."""
+
+OLD_EVENTS: Final = sql(
+    f"SELECT accepted_at, event_id, {TASK_OF_EVENT} FROM receiver_inbox FORCE INDEX (by_time)"
+    " WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after) AND accepted_at < $before"
+    " ORDER BY accepted_at, event_id LIMIT $most"
+)
+EVENTS_OF_TASK: Final = sql(
+    f"SELECT event_id FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND $scope LIMIT $most"
+)
+_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
+
+
+def describing(label: str) -> Statement:
+    """Return the query for the task, key, original task, one label and the size of some events."""
+    return sql(
+        f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
+        f" JSON_VALUE({_JSON}, '$.labels.{label}'), LENGTH(event)"
+        " FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope AND event_id IN ($event_ids)"
+    )

@@ -30,6 +30,19 @@ MOST: Final = 1000
 Receivers that refuse events at the same time can exceed the limit by one each.
 """
 
+DISCARDED_SIZES: Final = sql(
+    "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
+    " WHERE $scope AND delivery_id IN ($ids)"
+)
+REMOVE_DISCARDED: Final = sql(
+    "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
+    " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
+)
+SIZES_BY_EVENT: Final = sql(
+    "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
+    " WHERE $scope AND event_id IN ($event_ids)"
+)
+
 
 class State(StrEnum):
     """What has become of a refused event."""

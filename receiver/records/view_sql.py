@@ -44,3 +44,12 @@ REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_SET} {_ONE}")
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_ONE}")
 REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_ONE}")
 """For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
+
+STATES: Final = sql(
+    "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE $scope AND task_id IN ($task_ids)"
+)
+SIZES: Final = sql(
+    "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE $scope AND task_id IN ($task_ids)"
+)

@@ -4,7 +4,6 @@ Celery draws the id of a chord's group anew in each call. The members' keys are 
 and they report to the first id. The new join would wait for ever. Nothing is lost in silence by closing it: the first
 chord has either sent its callback, or `status` names it as lost once a member has ended.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -14,11 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import with_plain_texts
-from receiver.flows import joins
-from receiver.outbox.after import BLOCKED
 from receiver.outbox.replayed import UNCHECKED
-from receiver.records.access import sql
-from receiver.records.joins.states import OPEN, State, join_id_of
+from receiver.records.joins import changes
+from receiver.records.joins.states import OPEN, join_id_of
+from receiver.records.outbox import transitions
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -29,10 +27,6 @@ SUPERSEDED: Final = "a replay has sent this chord again, but its members belong 
 
 _GROUP: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
 """A member names its group in a header. An earlier step of a member names it in its body, which is JSON in a string."""
-_DISCARD: Final = sql(
-    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = 'discarded', reason = $reason, due_at = UTC_TIMESTAMP(6)"
-    f" WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}' AND LOCATE($unchecked, reason)"
-)
 
 
 def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
@@ -47,7 +41,7 @@ def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
 
 async def give_up(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
-    for join in await joins.lock(tx, [join_id_of(one) for one in groups]):
+    for join in await changes.lock(tx, [join_id_of(one) for one in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
-        if join.state in OPEN and (await tx.execute(_DISCARD, row)).rowcount:
-            await joins.save(tx, join._replace(state=State.CLOSED))
+        if join.state in OPEN and (await tx.execute(transitions.DISCARD_SUPERSEDED, row)).rowcount:
+            await changes.close(tx, join)

@@ -6,26 +6,21 @@ released joins of chords from the many of `after`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.protocol.http.tasks import TaskState
-from receiver.flows.reading import BY_KEY, JOINS
 from receiver.observe.stalls.internal import internal_tasks
 from receiver.outbox.rows import CALL_S
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import Rows
+from receiver.records.joins import lookups
 from receiver.records.joins.states import Join, State, join_id_of
+from receiver.records.outbox import blocked
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.protocol.http.search import FoundTask
     from orbit.sdk import OrbitClient
-
-CHORDS: Final = sql(
-    "SELECT operation_key, request->>'$.payload.end.chord' FROM receiver_outbox FORCE INDEX (PRIMARY)"
-    " WHERE operation_key IN ($keys)"
-    " AND CAST(IF(JSON_VALID(request), request->>'$.payload.end.state', NULL) AS BINARY) = 'JOINED'"
-)
 
 
 class Cancelled(NamedTuple):
@@ -40,12 +35,10 @@ async def cancelled_chords(client: OrbitClient, lanes: Lane | LanePool, subscrip
     found = await internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in found if run.task.key}
     rows = Rows(lanes, {}, CALL_S)
-    chords = await if_migrated(rows.fetch(CHORDS, keys=list(runs))) or []
-    joins = await rows.fetch(JOINS, ids=[join_id_of(chord) for _, chord in chords if chord])
-    # The row of a chord with a large callback only refers to its message, and so does not name its join.
-    joins += await rows.fetch(BY_KEY, state=State.RELEASED.value, keys=[key for key, chord in chords if not chord])
+    chords = [row for row in await blocked.announced(rows, list(runs)) if row.is_chord]
+    ids, large = [join_id_of(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
     return [
         Cancelled(join, runs[join.key])
-        for join in map(Join._make, joins)
+        for join in await lookups.of_rows(rows, ids, large, State.RELEASED)
         if join.state == State.RELEASED and join.key and join.key in runs
     ]

@@ -3,15 +3,12 @@
 The joins are read before and after the search for their tasks, and only one that has not changed in between is stalled.
 A search that reaches one of its bounds decides nothing: the flows that are left count as unchecked.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
-
-from msgspec.structs import replace
 
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.celery import ID_LABEL, status_of
@@ -21,14 +18,15 @@ from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from orbit.sdk.task_ids import has_orbit_form
 from receiver.explanations import sentence
-from receiver.flows.reading import JOINS, Flow, Flows
-from receiver.inbox.statements import SELECT_SCOPES
+from receiver.flows.reading import Flow, Flows
+from receiver.observe.stalls.internal import search_pages
 from receiver.observe.stalls.live import LiveTasks, TooMany
 from receiver.observe.stalls.messages import messages_of
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
-from receiver.records.access import Rows, sql
-from receiver.records.joins.states import CHORD, COLUMNS, PENDING, Join, State
+from receiver.records.access import Rows
+from receiver.records.joins import lookups
+from receiver.records.joins.states import CHORD, Join, State
 from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import is_searchable
 
@@ -49,33 +47,6 @@ SEARCH_S: Final = 20.0
 _UNREADABLE: Final = (
     "the messages of some live tasks cannot be searched, for example because they are compressed, or because this"
     " process lacks their encryption key"
-)
-
-OPEN_JOINS: Final = sql(
-    "SELECT j.*, o.created_at FROM"
-    f" (SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (by_state) WHERE state = $state"
-    " ORDER BY changed_at LIMIT $most) AS j LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = 'blocked'"
-)
-AWAITED: Final = sql(
-    "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
-    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
-    f" FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id AND m.run = j.run AND m.state = '{PENDING}'"
-    " ORDER BY m.member_id LIMIT 1)"
-    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND o.state = 'submitted' AND o.reason IS NULL"
-    " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
-    " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"
-)
-"""The first pending member of each task with `after`, if its result must come from Orbit. One member is enough: either
-it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
-HAS_POSITION: Final = sql(
-    "SELECT 1 FROM receiver_members FORCE INDEX (PRIMARY)"
-    " WHERE join_id = $id AND run = $run AND position = $position LIMIT 1"
-)
-HAS_ENDED: Final = sql(
-    f"SELECT 1 FROM receiver_members WHERE join_id = $id AND member_id = $member AND run = $run"
-    f" AND state <> '{PENDING}'"
 )
 
 
@@ -135,7 +106,7 @@ class StallCheck:
         queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
         sent_at = {}
         for state in (State.WAITING, State.HELD):
-            rows = await self._rows.fetch(OPEN_JOINS, state=state.value, most=self._most + 1)
+            rows = await self._rows.fetch(lookups.OLDEST, state=state.value, most=self._most + 1)
             if len(rows) > self._most:
                 self._unchecked = f"more than {self._most:,} flows are unfinished"
             for *columns, created_at in rows:
@@ -147,14 +118,14 @@ class StallCheck:
     async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[Stalled]:
         if not waiting:
             return []
-        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id] or [""]
+        names = await self._outbox.names() or [""]
         members: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
-            awaited = await self._rows.fetch(AWAITED, ids=ids, names=names)
+            awaited = await self._rows.fetch(lookups.AWAITED, ids=ids, names=names)
             if dead := await self._without_result({task_id for _, _, task_id in awaited if task_id}):
                 # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
-                awaited = await self._rows.fetch(AWAITED, ids=ids, names=names)
+                awaited = await self._rows.fetch(lookups.AWAITED, ids=ids, names=names)
                 members |= {join_id: key for join_id, key, task_id in awaited if task_id in dead}
         flows = await self._unchanged([join for join in waiting if join.id in members])
         return [Stalled(flow, members[flow.join.id]) for flow in flows]
@@ -189,8 +160,7 @@ class StallCheck:
         return await self._explained(flows) if flows else []
 
     async def _unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
-        rows = await self._rows.fetch(JOINS, ids=[join.id for join in suspects[:MOST]])
-        current = {Join._make(row) for row in rows}
+        current = set(await lookups.read(self._rows, [join.id for join in suspects[:MOST]]))
         return await self._flows.first_described([Flow(join) for join in suspects if join in current], NAMED)
 
     async def _explained(self, chords: Sequence[Flow]) -> list[Stalled]:
@@ -200,7 +170,7 @@ class StallCheck:
             join, member = flow.join, ignored.get(flow.join.id)
             # Celery writes the size just before it sends the last member.
             is_certain = join.size is not None and (
-                member or await self._rows.fetch(HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
+                member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )
             stalled.append(Stalled(flow, member, may_be_sending=not is_certain))
         return [*stalled, *(Stalled(flow, may_be_sending=True) for flow in chords[NAMED:])]
@@ -210,18 +180,16 @@ class StallCheck:
         left = {join.id.removeprefix(CHORD): join for join in chords}
         found: dict[str, str] = {}
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
-        for _ in range(self._most // FOUND_MAX):
-            page = await search_tasks(self._client, search)
-            ids = {run.task.key: run.task.labels[ID_LABEL] for run in page.tasks if run.task.key and _is_ignored(run)}
+        async for runs in search_pages(self._client, search, self._most):
+            ids = {run.task.key: run.task.labels[ID_LABEL] for run in runs if run.task.key and _is_ignored(run)}
             leads = {key: message.leads_to(left) async for key, message in messages_of(self._rows, list(ids))}
             for key, member in ids.items():
                 for chord in leads.get(key, set()) & left.keys():
-                    join = left[chord]
-                    if not await self._rows.fetch(HAS_ENDED, id=join.id, run=join.run, member=stored_id(member)):
+                    join, member_id = left[chord], stored_id(member)
+                    if not await self._rows.fetch(lookups.HAS_ENDED, id=join.id, run=join.run, member=member_id):
                         found[left.pop(chord).id] = member
-            if not (left and page.next):
+            if not left:
                 break
-            search = replace(search, after=page.next)
         return found
 
 

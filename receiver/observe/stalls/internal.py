@@ -18,7 +18,7 @@ from orbit.sdk.dashboard import search_tasks
 from receiver.outbox.rows import MOST, NAMED
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from orbit.protocol.http.history import AttemptRecord
     from orbit.protocol.http.search import FoundTask
@@ -62,19 +62,24 @@ async def internal_tasks(
         limit=min(most, FOUND_MAX),
     )
     runs: dict[str, FoundTask] = {}
-    for _ in range(most // search.limit):
-        try:
-            page = await search_tasks(client, search)
-        except HTTPError as error:
-            # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
-            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
-                break
+    try:
+        async for page in search_pages(client, search, most):
+            runs |= {run.task.task_id: run for run in page if run.task.state in states}
+    except HTTPError as error:
+        # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
+        if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
             raise
-        runs |= {run.task.task_id: run for run in page.tasks if run.task.state in states}
-        if not page.next:
-            break
-        search = replace(search, after=page.next)
     return list(runs.values())
+
+
+async def search_pages(client: OrbitClient, search: SearchTasks, most: int) -> AsyncIterator[Sequence[FoundTask]]:
+    """Yield the pages of a search, with at most `most` tasks in all. Raises OrbitError. Safe to cancel."""
+    for _ in range(most // search.limit):
+        page = await search_tasks(client, search)
+        yield page.tasks
+        if not page.next:
+            return
+        search = replace(search, after=page.next)
 
 
 def repeated_failure(attempts: Sequence[AttemptRecord]) -> str | None:

@@ -16,8 +16,7 @@ import msgspec
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from receiver.observe.find import Told
-from receiver.records.access import sql
-from receiver.records.event_sql import NOW
+from receiver.records.outbox.blocked import LIVE_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Iterable
@@ -26,14 +25,6 @@ if TYPE_CHECKING:
     from receiver.records.access import Rows
 
 _PAGE: Final = 100
-_KEYS: Final = (
-    "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
-)
-IN_OUTBOX: Final = sql(
-    f"({_KEYS} AND state IN ('waiting', 'refused') LIMIT $most)"
-    f" UNION ALL ({_KEYS} AND state = 'submitted' AND due_at >= $since LIMIT $most)"
-)
-"""A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
 
 
 class TooMany(Exception):
@@ -56,7 +47,7 @@ class LiveTasks:
         The tasks from `likely_since` on come first, so that a caller can usually stop before it gets to old ones, such
         as thousands of reminders with an ETA.
         """
-        ((began_at,),) = await self._rows.fetch(NOW)
+        began_at = await self._rows.now()
         sources = (
             self._in_orbit(likely_since.replace(tzinfo=UTC)),
             self._in_deliveries(),
@@ -105,6 +96,6 @@ class LiveTasks:
                     break
 
     async def _in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
-        rows = await self._rows.fetch(IN_OUTBOX, since=since, most=self._most + 1)
+        rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._most + 1)
         for start in range(0, len(rows), _PAGE):
             yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE]))

@@ -6,33 +6,24 @@ leads to it: a member, an earlier step of a member, their retries and replacemen
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from orbit.sdk import InvalidConfiguration
 from receiver.encryption.messages import decrypted
+from receiver.records.access import LONG_AGO
+from receiver.records.outbox.blocked import REQUESTS
 from receiver.records.outbox.pruning import sizes
 from receiver.records.results.rows import stored_id
-from receiver.repair.prune.chords import REQUESTS, message_in, searched
+from receiver.repair.prune.chords import Searched, message_in, searched
 from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Mapping, Sequence
 
     from receiver.records.access import Rows
 
 
-class Message(NamedTuple):
-    """The readable `text` of a message. Unless it `is_whole`, the message can also lead to chords that this lacks."""
-
-    text: bytes
-    is_whole: bool
-
-    def leads_to(self, chords: Iterable[str]) -> set[str]:
-        """Return those of these groups' ids that the message has."""
-        return {chord for chord in chords if chord.encode() in self.text}
-
-
-async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, Message]]:
+async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, Searched]]:
     """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
     missing = set(keys)
     for batch in batches((await sizes(rows, keys)).items()):
@@ -41,16 +32,16 @@ async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[st
             if (message := await message_in(rows, request, _decoded)) is not None:
                 yield key, message
     for key in missing:  # a separate Orbit keeps its tasks when a restore removes their rows
-        yield key, Message(b"", is_whole=False)
+        yield key, Searched(b"", is_whole=False, sent_at=LONG_AGO)
 
 
-def _decoded(stored: Mapping[str, Any]) -> Message:
+def _decoded(stored: Mapping[str, Any]) -> Searched:
     try:
-        text, is_whole, _ = searched(decrypted(stored))
+        text, is_whole, sent_at = searched(decrypted(stored))
     except InvalidConfiguration:  # a web process need not have the keys
-        text, is_whole = searched(stored).text, "no_steps" in stored
+        text, is_whole, sent_at = searched(stored)._replace(is_whole="no_steps" in stored)
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
     # Such a task carries the messages of other tasks, which can be encrypted or stored elsewhere.
     is_carrier = stored.get("end", {}).get("state") == "CARRIED"
-    return Message(text, is_whole and not is_carrier)
+    return Searched(text, is_whole and not is_carrier, sent_at)

@@ -4,4 +4,5 @@ A message has no states. Its age is `written_at` of part 0, which is far ahead w
 Senders lock the parts in ascending order. Pruning skips locked parts, and deletes part 0 last.
 
 parts     write and read a message
+pruning   delete it
 """

@@ -12,4 +12,7 @@ The order of locks is: joins by their ids, their members, the outbox, the revoca
 
 states     the ids and states, and the row of a join
 chords     the statements of Celery's senders and of a chord's task
+changes    lock and write them
+lookups    read them
+pruning    delete them
 """

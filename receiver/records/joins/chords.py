@@ -10,12 +10,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from receiver.records.joins.states import join_id_of
+from receiver.records.outbox.states import NEVER_S
 
 if TYPE_CHECKING:
     from receiver.records.access import Write
 
-NEVER_S: Final = 50 * 365 * 24 * 3600
-"""So far ahead is a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
 
 _OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
 _BEGINS: Final = f"({_OTHER_TASK} OR receiver_joins.state = 'unknown')"

@@ -10,17 +10,15 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
-from receiver.records.access import sql
-from receiver.repair.prune.removal import batches
+from receiver.records.access import execute_each, sql
+from receiver.records.outbox import transitions
+from receiver.records.outbox.states import NO_QUEUE, RowState
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
-    from receiver.outbox.rows import Entry
     from receiver.records.access import Rows
 
 _SELECT: Final = (
@@ -37,11 +35,21 @@ LOCK: Final = replace(
     oceanbase_text=f"{FIND.text} FOR UPDATE SKIP LOCKED",
 )
 """A DELETE also needs the row's entry in `by_state`, which a search of the application can lock without the row."""
-DELETE: Final = sql("DELETE FROM receiver_outbox WHERE operation_key = $key AND queue_id = $queue_id")
-"""By the whole primary key, because for a list or a range, MySQL may also lock the rows beside it."""
 SIZES: Final = sql(
     "SELECT operation_key, request_bytes FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
+
+WAITING_KEYS: Final = sql(
+    "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
+    " WHERE state = 'waiting' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
+)
+WITHOUT_SUCCESS: Final = sql(
+    "SELECT o.operation_key, o.request_bytes, o.state <> 'discarded' AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
+    " AS v FORCE INDEX (PRIMARY) WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
+    " AND v.state = 'SUCCEEDED' AND v.updated_at < $begun) FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"
+)
+"""A task that succeeds during the search still counts, because the search may have passed the row of its next step."""
 
 
 class Row(NamedTuple):
@@ -69,19 +77,6 @@ async def sizes(rows: Rows, keys: Collection[str]) -> Counter[str]:
     return found
 
 
-async def in_batches(rows: Rows, entries: Sequence[Entry]) -> list[list[Entry]]:
-    """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
-    size_of = await sizes(rows, [one.key for one in entries])
-    return list(batches((one, size_of[one.key]) for one in entries))
-
-
-async def remove(entries: Sequence[Entry], tx: Transaction) -> int:
-    """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
-    wanted = {Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
-    locked = map(Row._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))
-    return await delete(tx, [one for one in locked if one in wanted])
-
-
 async def lock_submitted(tx: Transaction, queue_id: str, keys: Sequence[str], task_ids: Collection[str]) -> Submitted:
     """Lock the rows of these tasks. Their ids are compared too, because a key may stand for a newer task by now."""
     if not keys:
@@ -90,7 +85,7 @@ async def lock_submitted(tx: Transaction, queue_id: str, keys: Sequence[str], ta
         [
             one
             for one in map(Row._make, answer.rows)
-            if one.state == State.SUBMITTED and one.queue_id in {queue_id, NO_QUEUE} and one.task_id in task_ids
+            if one.state == RowState.SUBMITTED and one.queue_id in {queue_id, NO_QUEUE} and one.task_id in task_ids
         ]
         for answer in await tx.together((LOCK, {"keys": keys}), (FIND, {"keys": keys}))
     )
@@ -99,6 +94,4 @@ async def lock_submitted(tx: Transaction, queue_id: str, keys: Sequence[str], ta
 
 async def delete(tx: Transaction, locked: Sequence[Row]) -> int:
     """Delete rows that this transaction has locked. Return their number."""
-    if locked:
-        await tx.together(*((DELETE, {"key": one.key, "queue_id": one.queue_id}) for one in locked))
-    return len(locked)
+    return await execute_each(tx, transitions.DELETE, locked)

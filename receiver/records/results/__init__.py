@@ -3,5 +3,6 @@
 A row is visible until `expires_at`, and pruning looks at it from `due_at` on. Its `state` is Celery's, and each write
 says which states it may replace. An end locks its rows before any join. Pruning skips locked rows.
 
-rows      the forms of the rows, and the statements with which the backend and a task's end use them
+rows         the forms of the rows, and the statements with which the backend and a task's end use them
+statements   those of the receiver, which senders do not import
 """

@@ -2,7 +2,7 @@
 
 prune                       the command: remove the results of old events, or the rows of old tasks
 retention                   the worker's passes, which begin with Orbit
-sweep, retention_sql        one such pass over the receiver's tables
+sweep                       one such pass over the receiver's tables
 leftovers                   large messages, revocations and control messages, for the command and the worker
 expiry                      expired rows of Celery's result backend, for the command and the worker
 joins                       joins, their members and the blocked rows of lost chords, for the command and the worker
@@ -10,7 +10,7 @@ awaited                     which rows must stay for the tasks that wait for oth
 chords                      which chords a task or a person can still complete
 needs                       the privileges, permissions and indexes for it
 tasks                       the transaction that removes a task's rows, for the command and the worker
-outbox                      delete finished rows of the outbox, for the command and the worker
+steps                       what these share: small transactions with pauses between them
 removal                     no I/O: which of these rows can go together
 horizon                     ask Orbit what it can still deliver
 """

@@ -4,61 +4,29 @@ Such a task reads their results from the outbox and the views. So these rows sta
 `joins` removes that once the task cannot run any more. Whether other tasks wait for that task in turn does not matter,
 so an endless chain only keeps its last links.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from receiver.outbox import after
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S
-from receiver.records.access import Rows, if_migrated, sql
-from receiver.records.joins.chords import NEVER_S
-from receiver.records.joins.states import AFTER, MISSING, PENDING, SUCCEEDED, State
+from receiver.records.access import Rows, keyset_pages
+from receiver.records.joins import lookups
+from receiver.records.outbox import blocked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-    from datetime import datetime
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from receiver.outbox.rows import Entry
     from receiver.repair.prune.tasks import Described
-
-CHORDS_AHEAD_S: Final = NEVER_S // 2
-"""Only the blocked row of a chord is due later than this."""
-_NEW_AT_ONCE: Final = 5
-"""The keys of one row can take more than 1 MB."""
-
-_OF_AFTER: Final = f"LEFT(j.join_id, {len(AFTER)}) = '{AFTER}' AND j.queue_id IN ($queue_id, '')"
-NEW_KEYS: Final = sql(
-    "SELECT due_at, operation_key, SUBSTRING(CAST(request AS BINARY), request_bytes + 1)"
-    f" FROM receiver_outbox FORCE INDEX (by_state) WHERE state = '{after.BLOCKED}' AND queue_id = $queue_id"
-    " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
-    f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND LENGTH(request) > request_bytes"
-    f" ORDER BY due_at, operation_key LIMIT {_NEW_AT_ONCE}"
-)
-MEMBERS: Final = sql(
-    "SELECT DISTINCT m.member_id FROM receiver_members AS m FORCE INDEX (by_member)"
-    " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id AND j.run = m.run"
-    f" WHERE m.member_id IN ($keys) AND {_OF_AFTER}"
-)
-HELD: Final = sql(
-    "SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state)"
-    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{after.BLOCKED}'"
-    f" WHERE j.state = '{State.HELD}' AND {_OF_AFTER} AND j.failed AND NOT j.any_end"
-    " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
-    " ORDER BY j.changed_at, j.join_id LIMIT $most"
-)
-FAILED_MEMBERS: Final = sql(
-    "SELECT member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
-    f" AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
-)
 
 
 class Awaited:
@@ -74,7 +42,8 @@ class Awaited:
             return set()
         # In the order in which keys move, so that none slips by.
         found = await self._in_requests(wanted, self._queue_id) | await self._in_requests(wanted, NO_QUEUE)
-        return found.union(key for (key,) in await if_migrated(self._rows.fetch(MEMBERS, keys=sorted(wanted))) or ())
+        members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
+        return found.union(key for (key,) in members)
 
     async def events(self, events: Sequence[Described]) -> list[Described]:
         """Return those of these events that must stay, with their views."""
@@ -89,10 +58,8 @@ class Awaited:
     async def _in_requests(self, wanted: set[str], queue_id: str) -> set[str]:
         """Look at the blocked rows whose joins no receiver has made yet."""
         found: set[str] = set()
-        at: datetime | None = None
-        last = ""
-        while rows := await if_migrated(self._rows.fetch(NEW_KEYS, queue_id=queue_id, at=at, after=last)):
-            at, last, _ = rows[-1]
+        fetch = partial(self._rows.fetch_if_migrated, blocked.NEW_KEYS_PAGE, queue_id=queue_id)
+        async for rows in keyset_pages(fetch, at=None, after=""):
             for _, _, text in rows:
                 with suppress(msgspec.MsgspecError):  # the row will be refused
                     found |= wanted.intersection(after.decode(text).keys)
@@ -104,12 +71,10 @@ class Awaited:
         Those that have held one longest come first, because Orbit would remove them first.
         """
         keys: dict[str, None] = {}
-        at: datetime | None = None
-        last = ""
-        while held := await if_migrated(self._rows.fetch(HELD, at=at, after=last, most=most)):
-            at, last, _ = held[-1]
+        fetch = partial(self._rows.fetch_if_migrated, lookups.HELD, most=most)
+        async for held in keyset_pages(fetch, at=None, after=""):
             for _, join_id, run in held:
-                failed = await self._rows.fetch(FAILED_MEMBERS, id=join_id, run=run, most=most)
+                failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)
                 keys |= dict.fromkeys(key for (key,) in failed)
                 if len(keys) >= most:
                     return list(keys)[:most]

@@ -17,10 +17,12 @@ from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
 from receiver.encryption.messages import decrypted
 from receiver.outbox.outcome import State
-from receiver.records.access import sql
-from receiver.records.event_sql import NOW
+from receiver.records.access import named
+from receiver.records.bodies.parts import READ_PARTS
+from receiver.records.outbox import pruning as outbox
+from receiver.records.outbox.blocked import REQUESTS
 from receiver.repair.prune.removal import batches
-from receiver.repair.prune.sweep import paced
+from receiver.repair.prune.steps import paced
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -39,18 +41,7 @@ _SEARCHABLE_TYPES: Final = frozenset(
 _SEARCHABLE_ID: Final = re.compile(r"[\w.:-]+")
 """No serializer escapes these characters."""
 
-ROWS: Final = sql(
-    "SELECT o.operation_key, o.request_bytes, o.state <> 'discarded' AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
-    " AS v FORCE INDEX (PRIMARY) WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
-    " AND v.state = 'SUCCEEDED' AND v.updated_at < $begun) FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"
-)
-"""A task that succeeds during the search still counts, because the search may have passed the row of its next step."""
-REQUESTS: Final = sql(
-    "SELECT operation_key, state, LEFT(CAST(request AS BINARY), request_bytes) FROM receiver_outbox"
-    " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
-)
-PARTS: Final = sql("SELECT content FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part")
+_PARTS: Final = named(READ_PARTS)
 
 
 class Chord(NamedTuple):
@@ -68,9 +59,13 @@ class Searched(NamedTuple):
     is_whole: bool
     sent_at: datetime
 
+    def leads_to(self, chords: Iterable[str]) -> set[str]:
+        """Return those of these groups' ids that the message has."""
+        return {chord for chord in chords if chord.encode() in self.text}
+
     def may_lead_to(self, chord: Chord, *, is_blocked: bool) -> bool:
         """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
-        if chord.group_id.encode() in self.text:
+        if self.leads_to([chord.group_id]):
             return True
         is_certain = self.is_whole and is_searchable(chord.group_id)
         return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + SENDING
@@ -109,8 +104,7 @@ async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord
 
 
 async def _without_success(rows: Rows, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
-    ((begun,),) = await rows.fetch(NOW)
-    async for page in rows.pages(ROWS, PAGE, names=list(names), begun=begun):
+    async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE, names=list(names), begun=await rows.now()):
         for keys in batches((key, size) for key, size, counts in page if counts):
             for row in await paced(rows.fetch(REQUESTS, keys=keys)):
                 yield row
@@ -123,8 +117,8 @@ async def message_in(rows: Rows, request: bytes, decode: Callable[[Mapping[str, 
         if task.get("payload_version") != PAYLOAD_VERSION:
             return None
         message = task["payload"]
-        if "stored" in message and (parts := await rows.fetch(PARTS, sha256=str(message["stored"]["sha256"]))):
-            message = json.loads("".join(part for (part,) in parts))
+        if "stored" in message and (parts := await rows.fetch(_PARTS, sha256=str(message["stored"]["sha256"]))):
+            message = json.loads(b"".join(part for (part,) in parts))
         return decode(message)
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
         return None

@@ -13,6 +13,7 @@ from orbit.runtime.settings import SettingsError
 from receiver.config.retention import RETENTION_VARIABLE
 from receiver.records import event_sql, state
 from receiver.records.access import Rows
+from receiver.records.privileges import delete_nothing
 from receiver.records.schema import TASK_OF_EVENT
 from receiver.setup.binding import unless_older
 
@@ -88,9 +89,8 @@ async def advice_to_grant(lane: Lane | LanePool) -> str:
 
 async def _error_of_delete(lane: Lane, table: str) -> int | None:
     """Try to delete no row. Unlike a list of grants, this also covers roles and wildcards."""
-    nothing = Statement(f"DELETE FROM {table} WHERE FALSE")  # noqa: S608 - a constant
     try:
-        await lane.run(partial(Transaction.execute, statement=nothing), budget_s=state.CALL_S)
+        await lane.run(partial(Transaction.execute, statement=delete_nothing(table)), budget_s=state.CALL_S)
     except NotCommitted as error:
         if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
             raise

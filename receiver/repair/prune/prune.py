@@ -91,8 +91,7 @@ class Pruner:
 
     async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
-        ((now,),) = await self._rows.fetch(event_sql.NOW)
-        found: datetime = now - older_than
+        found = await self._rows.now() - older_than
         return found if horizon is None else min(found, horizon.replace(tzinfo=None))
 
     async def has_events(self) -> bool:

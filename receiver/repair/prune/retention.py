@@ -13,8 +13,7 @@ import asyncio
 import random
 import time
 from datetime import timedelta
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -24,17 +23,18 @@ from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.records import event_sql, state
+from receiver.records import state
 from receiver.records.access import Rows
+from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
-from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.needs import advice_to_grant
 from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.sweep import Sweep, commit_fenced, paced
+from receiver.repair.prune.steps import paced
+from receiver.repair.prune.sweep import Sweep
 from receiver.restore.loss import LossCheck
 
 if TYPE_CHECKING:
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.config.retention import Retention
-    from receiver.repair.prune.sweep import Commit
     from receiver.settings import ConsumeSettings
 
 EVERY: Final = timedelta(minutes=5)
@@ -55,6 +54,8 @@ FIRST_WITHIN_S: Final = 5.0
 THOROUGH_EVERY_S: Final = 3600.0
 """Only a thorough pass looks at events that have waited for long, and at rows of the outbox without a result, because
 Orbit must be asked for each of them. Nor does another pass search the outbox for the tasks of broken chords."""
+
+T = TypeVar("T")
 
 _log: Final = get_logger(__name__)
 
@@ -89,7 +90,6 @@ class Remover:
         self._queue_id = settings.credentials.queue_id
         self._rows = Rows(lanes, settings.scope, state.CALL_S)
         self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        self._commit: Commit = partial(commit_fenced, lanes, check_fence)
         self._thorough_at = 0.0
         self._keeps_all = True
 
@@ -125,7 +125,7 @@ class Remover:
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
         if await self._check.missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
-        ((now,),) = await self._rows.fetch(event_sql.NOW)
+        now = await self._rows.now()
         cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
         request = RemoveTasks(
             finished_before=format_time(orbit_now - retention.finished),
@@ -133,7 +133,7 @@ class Remover:
             keep_keys=await self._keys_to_keep(cutoffs),
         )
         in_orbit = await self._remove_in_orbit(request)
-        sweep = Sweep(self._client, self._lanes, self._settings, cutoffs, self._check_fence)
+        sweep = Sweep(self._client, self._lanes, self._commit, self._settings, cutoffs)
         thorough = time.monotonic() >= self._thorough_at
         joins = Joins(self._client, self._lanes, self._commit)
         leftovers = Leftovers(self._client, self._lanes, self._commit)
@@ -170,7 +170,7 @@ class Remover:
         A relay may have submitted such a row, and died before it could record that. The row is then submitted again,
         and its task would run twice if Orbit had forgotten the key.
         """
-        rows = await self._rows.fetch(sql.WAITING_KEYS, before=cutoffs.finished, most=KEEP_MAX + 1)
+        rows = await self._rows.fetch(outbox.WAITING_KEYS, before=cutoffs.finished, most=KEEP_MAX + 1)
         if len(rows) > KEEP_MAX:
             raise RepairRefused(f"more than {KEEP_MAX} tasks have waited in the outbox for longer than the retention")
         return tuple(key.decode() for (key,) in rows if key.isascii())  # Orbit accepts no other key
@@ -184,3 +184,13 @@ class Remover:
             if answer.next is UNSET:
                 return count
             request = replace(request, after=answer.next)
+
+    async def _commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run a transaction that fails while a backup is being loaded."""
+
+        async def fenced(tx: Transaction) -> T:
+            done = await work(tx)
+            await self._check_fence(tx)
+            return done
+
+        return await self._lanes.run_again(fenced, budget_s=state.CALL_S)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections import defaultdict
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
@@ -15,17 +13,16 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
-from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
-from receiver.records import state
-from receiver.records.access import Rows
+from receiver.records import event_sql, quarantine, state, view_sql
+from receiver.records.access import LONG_AGO, Rows, keyset_pages
 from receiver.records.outbox import pruning as outbox
 from receiver.records.quarantine import State as EntryState
-from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune import tasks
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
+from receiver.repair.prune.steps import Cleanup, outbox_batches, paced, remove_entries
 from receiver.restore.deliveries import events_in_orbit
 from receiver.restore.gone import Gone
 from receiver.restore.lost_tasks import removed_tasks
@@ -38,6 +35,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.quarantine.rows import Entry
     from receiver.repair.prune.removal import Cutoffs
+    from receiver.repair.prune.steps import Commit
     from receiver.settings import ConsumeSettings
 
 PAGE: Final = 500
@@ -49,16 +47,8 @@ LOOK_BACK: Final = timedelta(hours=1)
 _POSITION: Final = "retention_position"
 _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
 """The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
-LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 T = TypeVar("T")
-
-
-class Commit(Protocol):
-    """Runs a transaction with an account that may delete."""
-
-    def __call__(self, work: Callable[[Transaction], Awaitable[T]], /) -> Awaitable[T]:
-        """Return what `work` has returned, after the COMMIT."""
 
 
 class _Stored(NamedTuple):
@@ -67,54 +57,24 @@ class _Stored(NamedTuple):
     task_id: bytes
 
 
-async def paced(step: Awaitable[T]) -> T:
-    """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
-    begun = time.monotonic()
-    done = await step
-    await asyncio.sleep((time.monotonic() - begun) / 2)
-    return done
-
-
-async def commit_fenced(
-    lanes: LanePool, check_fence: Callable[[Transaction], Awaitable[None]], work: Callable[[Transaction], Awaitable[T]]
-) -> T:
-    """Run a transaction that fails while a backup is being loaded."""
-
-    async def fenced(tx: Transaction) -> T:
-        done = await work(tx)
-        await check_fence(tx)
-        return done
-
-    return await lanes.run_again(fenced, budget_s=state.CALL_S)
-
-
 async def _events_of(rows: Rows, task_id: str) -> list[str]:
-    return [one for (one,) in await rows.fetch(sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
+    return [one for (one,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
 
 
-class Sweep:
-    """The methods raise OrbitError and DatabaseError, and are safe to cancel and to repeat. `views` counts tasks."""
+class Sweep(Cleanup):
+    """One pass. `views` counts the tasks that it has removed."""
 
     def __init__(
-        self,
-        client: OrbitClient,
-        lanes: LanePool,
-        settings: ConsumeSettings,
-        cutoffs: Cutoffs,
-        check_fence: Callable[[Transaction], Awaitable[None]],
+        self, client: OrbitClient, lanes: LanePool, commit: Commit, settings: ConsumeSettings, cutoffs: Cutoffs
     ) -> None:
-        self._client = client
+        super().__init__(client, lanes, commit)
         self._lanes = lanes
         self._scope = settings.scope
-        self._queue_id = settings.credentials.queue_id
         self._in_orbit = partial(events_in_orbit, client, settings.subscription_id)
         self._cutoffs = cutoffs
-        self._commit: Commit = partial(commit_fenced, lanes, check_fence)
         self._awaited = Awaited(lanes, self._queue_id)
         self._gone = Gone(client, lanes, settings.scope, settings.subscription_id)
         self._losses_noted = False
-        self._outbox = Outbox(lanes, self._queue_id)
-        self._rows = Rows(lanes, {}, state.CALL_S)
         self.views = 0
 
     async def inbox(self, name: str, *, thorough: bool) -> None:
@@ -142,22 +102,21 @@ class Sweep:
         """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
         rows = Rows(self._lanes, scope, state.CALL_S)
         held: datetime | None = None
-        at, after = since, ""
-        while found := await rows.fetch(sql.OLD_EVENTS, at=at, after=after, before=before, most=PAGE):
+        fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE)
+        async for found in keyset_pages(fetch, at=since, after=""):
             page = [_Stored(*row) for row in found]
-            at, after = page[-1].accepted_at, page[-1].event_id
             waiting = await paced(self._remove_among(rows, page))
             if waiting and held is None:
                 held = waiting[0].accepted_at
             # Orbit keeps everything, as for a paused subscription, so asking for the later events would be in vain.
-            if len(waiting) == PAGE and at > await self._removed_until():
+            if len(waiting) == PAGE and page[-1].accepted_at > await self._removed_until():
                 break
         return held
 
     async def _remove_among(self, rows: Rows, page: Sequence[_Stored]) -> list[_Stored]:
         """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
         task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
-        views = await rows.fetch(sql.VIEWS, task_ids=sorted(set(task_ids.values())))
+        views = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_ids.values())))
         staying = {task_id for task_id, ended_as, at, _ in views if not self._cutoffs.is_due(ended_as, at)}
         due = [one for one in page if task_ids[one.event_id] not in staying]
         kept = await self._in_orbit([one.event_id for one in due])
@@ -221,7 +180,7 @@ class Sweep:
         # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
         sent = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
         related = [*task_ids, *(retry_of[one] for one in task_ids if one in retry_of)]
-        with_view = {row[0] for row in await tx.fetch(sql.VIEWS, {**scope, "task_ids": related})}
+        with_view = {row[0] for row in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
         staying = with_their_retries(with_view.difference(locked.removal.views) | sent.busy, task_ids, retry_of)
         removal = locked.without(staying)
         await tasks.delete(tx, scope, removal, has_quarantine=True)
@@ -235,7 +194,7 @@ class Sweep:
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
             gone = [one for one in page if one.event_id not in kept]
             rows = Rows(self._lanes, scope, state.CALL_S)
-            sizes = dict(await rows.fetch(sql.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
+            sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
             request_sizes = await outbox.sizes(rows, [one.key for one in gone if one.key])
             for entries in batches((one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone):
                 await paced(self._change(partial(self._remove_discarded, scope, entries)))
@@ -255,15 +214,15 @@ class Sweep:
         keys, task_ids = [one.key for one in entries if one.key], [one.task_id for one in entries if one.task_id]
         sent = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
         if ids := [one.delivery_id for one in entries if one.task_id not in sent.busy]:
-            await tx.execute(sql.REMOVE_DISCARDED, {**scope, "ids": ids})
+            await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})
         await outbox.delete(tx, [one for one in sent.locked if one.task_id not in sent.busy])
 
     async def given_up_in_outbox(self) -> None:
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(State.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
-            for entries in await outbox.in_batches(self._rows, await self._awaited.without(page)):
-                await paced(self._commit(partial(outbox.remove, entries)))
+            for entries in await outbox_batches(self._rows, await self._awaited.without(page)):
+                await paced(self._commit(partial(remove_entries, entries)))
 
     async def unanswered_in_outbox(self) -> None:
         """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit.
@@ -272,8 +231,8 @@ class Sweep:
         """
         async for page in self._outbox.unanswered(before=self._cutoffs.failed):
             removed = await removed_tasks(self._client, page, self._gone.removed_until)
-            for entries in await outbox.in_batches(self._rows, removed):
-                await paced(self._change(partial(outbox.remove, entries)))
+            for entries in await outbox_batches(self._rows, removed):
+                await paced(self._change(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
         until = await self._gone.removed_until()

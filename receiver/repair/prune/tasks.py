@@ -1,5 +1,4 @@
 """Remove the rows of old tasks from the inbox and the views, in the caller's transaction."""
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -12,8 +11,6 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.outbox import successors
 from receiver.records import event_sql, quarantine, view_sql
-from receiver.records.access import sql
-from receiver.records.schema import TASK_OF_EVENT
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
 
 if TYPE_CHECKING:
@@ -23,20 +20,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.records.access import Rows
 
-_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
-_DESCRIBE: Final = sql(
-    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
-    f" JSON_VALUE({_JSON}, '$.labels.{successors.LABEL}'), LENGTH(event)"
-    " FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope AND event_id IN ($event_ids)"
-)
-_VIEW_SIZES: Final = sql(
-    "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
-    " WHERE $scope AND task_id IN ($task_ids)"
-)
-_REFUSED_SIZES: Final = sql(
-    "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
-    " WHERE $scope AND event_id IN ($event_ids)"
-)
+_DESCRIBE: Final = event_sql.describing(successors.LABEL)
 
 
 class _About(msgspec.Struct):
@@ -88,9 +72,9 @@ async def describe(rows: Rows, event_ids: list[str], *, has_quarantine: bool) ->
         Described(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(_DESCRIBE, event_ids=event_ids)
     ]
-    others = await rows.fetch(_VIEW_SIZES, task_ids=[one.task_id for one in found])
+    others = await rows.fetch(view_sql.SIZES, task_ids=[one.task_id for one in found])
     if has_quarantine:
-        others += await rows.fetch(_REFUSED_SIZES, event_ids=event_ids)
+        others += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
     more: Counter[str] = Counter()
     for event_id, size in others:
         more[event_id] += size or 0

@@ -12,9 +12,10 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
 from receiver.config.retention import Retention
+from receiver.records import event_sql
 from receiver.records.access import Rows
 from receiver.repair import RepairRefused
-from receiver.repair.prune import horizon, removal, retention_sql, sweep
+from receiver.repair.prune import horizon, removal, sweep
 from receiver.repair.prune.needs import lacks
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
@@ -126,7 +127,7 @@ def events_read(monkeypatch):
 
     async def counting(self, statement, **given):
         rows = await fetch(self, statement, **given)
-        read.extend(rows if statement is retention_sql.OLD_EVENTS else ())
+        read.extend(rows if statement is event_sql.OLD_EVENTS else ())
         return rows
 
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))

@@ -1,0 +1,55 @@
+"""Find old messages, and delete them without waiting for a lock. The functions are safe to cancel."""
+
+from dataclasses import replace
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from orbit.mysql.transaction import Transaction
+from receiver.records.access import sql
+
+OLD: Final = sql(
+    "SELECT written_at, sha256, operation_key, EXISTS (SELECT 1 FROM receiver_outbox AS sent"
+    " WHERE sent.operation_key = body.operation_key AND body.queue_id IN (sent.queue_id, ''))"
+    " FROM receiver_bodies AS body FORCE INDEX (by_time) WHERE part = 0 AND queue_id IN ($queue_id, '')"
+    " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
+    " ORDER BY written_at, sha256 LIMIT $most"
+)
+"""The row of a step names the queue of the end that has sent it, even if the step's message names none."""
+SIZES: Final = sql("SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC")
+_PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
+_LOCK_THESE: Final = "WHERE b.sha256 = $sha256 AND b.part IN ($parts) FOR UPDATE SKIP LOCKED"
+LOCK_PARTS: Final = replace(
+    sql(
+        f"{_PARTS} STRAIGHT_JOIN receiver_bodies AS entry FORCE INDEX (by_time)"
+        f" ON entry.part = b.part AND entry.written_at = b.written_at AND entry.sha256 = b.sha256 {_LOCK_THESE}"
+    ),
+    oceanbase_text=sql(f"{_PARTS} {_LOCK_THESE}").text,
+)
+REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
+DATE_BODY: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
+
+
+class Body(NamedTuple):
+    """A row of OLD."""
+
+    written_at: datetime
+    sha256: str
+    key: str
+    in_outbox: bool
+
+
+async def date(body: Body, tx: Transaction) -> None:
+    """Let a message begin to age now."""
+    if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
+        await tx.execute(DATE_BODY, {"sha256": body.sha256})
+
+
+async def delete_parts(body: Body, parts: list[int], tx: Transaction) -> int:
+    """Delete nothing if a replay writes the message again, or has done so. It begins with the first part."""
+    wanted = {0, *parts}
+    locked = dict(await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": sorted(wanted)}))
+    if locked.keys() != wanted or locked[0] != body.written_at:
+        return 0
+    for part in parts:
+        await tx.execute(REMOVE_PART, {"sha256": body.sha256, "part": part})
+    return len(parts)

@@ -1,0 +1,74 @@
+"""Lock and write joins and members, in the caller's transaction. The functions are safe to cancel."""
+# ruff: noqa: S608 - only constants are formatted
+
+from collections.abc import Collection
+from typing import Final
+
+from orbit.mysql.rows import RepeatedRow
+from orbit.mysql.statement import Written
+from orbit.mysql.transaction import Transaction
+from receiver.records.access import named, sql
+from receiver.records.joins import chords
+from receiver.records.joins.states import COLUMNS, Join, State
+
+_LOCK: Final = sql(
+    f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"
+)
+_CREATE_UNKNOWN: Final = RepeatedRow(
+    sql(
+        f"INSERT INTO receiver_joins ({COLUMNS}, changed_at)"
+        " VALUES ($id, NULL, $queue_id, 0, 1, NULL, 0, 0, 0, 'unknown', UTC_TIMESTAMP(6))"
+        " AS new ON DUPLICATE KEY UPDATE join_id = new.join_id"
+    )
+)
+_SAVE: Final = sql(
+    "UPDATE receiver_joins SET succeeded = $succeeded, failed = $failed, missing = $missing,"
+    " changed_at = IF(state = $state, changed_at, UTC_TIMESTAMP(6)), state = $state WHERE join_id = $id"
+)
+BEGIN_AFTER: Final = sql(
+    "UPDATE receiver_joins SET operation_key = $key, queue_id = $queue_id, any_end = $any_end, run = $run,"
+    " size = $size, succeeded = 0, failed = 0, missing = 0, state = 'waiting', changed_at = UTC_TIMESTAMP(6),"
+    " blocked_at = NULL WHERE join_id = $id"
+)
+BEGIN_CHORDS: Final = RepeatedRow(named(chords.BEGIN))
+NOTE_RELEASE: Final = sql(
+    "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
+)
+DISMISS: Final = sql(
+    "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
+    " WHERE join_id IN ($ids) AND state = $state"
+)
+SAVE_MEMBERS: Final = RepeatedRow(
+    sql(
+        "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
+        " VALUES ($join_id, $member_id, $run, $added, $position, $state) AS new ON DUPLICATE KEY UPDATE run = new.run,"
+        " added = new.added, position = COALESCE(new.position, receiver_members.position), state = new.state"
+    )
+)
+
+
+async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
+    """Lock those of these joins that exist."""
+    return [Join._make(row) for row in await tx.fetch(_LOCK, {"ids": sorted(ids)})] if ids else []
+
+
+async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:
+    """Lock these joins. A member can end before its chord is written, as in a replay, so missing ones are created."""
+    if ids:
+        await tx.execute(creation_of(ids, queue_id))
+    return await lock(tx, ids)
+
+
+def creation_of(ids: Collection[str], queue_id: str) -> Written:
+    """Return the statement that locks these joins in their order, and creates the missing ones as UNKNOWN."""
+    return _CREATE_UNKNOWN.of([{"id": one, "queue_id": queue_id} for one in sorted(ids)])
+
+
+async def save(tx: Transaction, join: Join) -> None:
+    """Write the counts and the state of a locked join."""
+    await tx.execute(_SAVE, {name: getattr(join, name) for name in _SAVE.names})
+
+
+async def close(tx: Transaction, join: Join) -> None:
+    """Note that nobody needs the members of a locked join any more."""
+    await save(tx, join._replace(state=State.CLOSED))

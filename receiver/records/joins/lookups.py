@@ -1,0 +1,118 @@
+"""Read joins and members without locks: for counting, for the pages and `status`, and for what pruning must keep."""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from receiver.records.access import Rows, sql
+from receiver.records.joins.states import AFTER, CHORD, COLUMNS, MISSING, PENDING, SUCCEEDED, Join, State
+from receiver.records.outbox.blocked import IS_CANCELLED, SEARCHED
+
+MEMBERS_NAMED: Final = 5
+"""At most this many members of one flow are read."""
+
+_JOIN: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
+_ITS_ROW: Final = (
+    "receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = 'blocked'"
+)
+_BY_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
+_IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER)}) = '{AFTER}'"
+_OF_AFTER: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
+
+HAS_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
+TABLES_EXIST: Final = sql(
+    "SELECT COUNT(*) = 3 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
+    " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
+)
+
+BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
+BY_KEY: Final = sql(
+    f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {SEARCHED}) AS j"
+    " WHERE j.operation_key IN ($keys)"
+)
+COUNT: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT $most) AS found")
+IN_STATE: Final = sql(
+    f"SELECT {_JOIN}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
+    f" FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
+    f" LEFT JOIN {_ITS_ROW} ORDER BY j.changed_at DESC"
+)
+"""The newest joins in a state, each with whether its row is blocked, and whether its task is cancelled."""
+OLDEST: Final = sql(
+    f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_BY_STATE} ORDER BY changed_at LIMIT $most) AS j"
+    f" LEFT JOIN {_ITS_ROW}"
+)
+HELD: Final = sql(
+    f"SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state) STRAIGHT_JOIN {_ITS_ROW}"
+    f" WHERE j.state = '{State.HELD}' AND {_OF_AFTER} AND j.failed AND NOT j.any_end"
+    " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
+    " ORDER BY j.changed_at, j.join_id LIMIT $most"
+)
+
+_BY_MEMBER: Final = (
+    "receiver_members AS m FORCE INDEX (by_member)"
+    " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
+)
+WAITING_FOR: Final = sql(
+    f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {_BY_MEMBER} LEFT JOIN receiver_outbox AS o"
+    " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
+    f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_OF_AFTER}"
+)
+KEYS_WAITING_FOR: Final = sql(
+    f"SELECT j.operation_key FROM {_BY_MEMBER}"
+    f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
+)
+_AMONG: Final = f"SELECT DISTINCT m.member_id FROM {_BY_MEMBER} AND j.run = m.run WHERE m.member_id IN ($ids)"
+MEMBERS_OF_AFTER: Final = sql(f"{_AMONG} AND {_OF_AFTER}")
+MEMBERS_OF_CHORDS: Final = sql(f"{_AMONG} AND LEFT(m.join_id, {len(CHORD)}) = '{CHORD}' AND j.state <> 'closed'")
+
+_OF_JOIN: Final = "FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
+MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {_OF_JOIN} AND member_id IN ($members)")
+MEMBERS_BY_STATE: Final = sql(
+    f"SELECT member_id, state {_OF_JOIN} AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
+)
+FAILED_MEMBERS: Final = sql(
+    f"SELECT member_id {_OF_JOIN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
+)
+ANY_ADDED: Final = sql(f"SELECT 1 {_OF_JOIN} AND added AND state = $state LIMIT 1")
+HAS_POSITION: Final = sql(f"SELECT 1 {_OF_JOIN} AND position = $position LIMIT 1")
+HAS_ENDED: Final = sql(f"SELECT 1 {_OF_JOIN} AND member_id = $member AND state <> '{PENDING}'")
+
+OPEN_MEMBERS: Final = sql(
+    "SELECT j.join_id, m.member_id, m.state, o.state, o.reason, v.state FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
+    " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
+    " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " ON o.operation_key = m.member_id AND (j.queue_id = '' OR o.queue_id IN (j.queue_id, ''))"
+    " LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY) ON v.consumer_name IN ($names)"
+    " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
+    f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
+    " OR o.state IS NULL OR o.state IN ('refused', 'discarded') OR o.reason IS NOT NULL)"
+)
+"""The members that have not succeeded, except for those of which nothing at all is known."""
+AWAITED: Final = sql(
+    "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
+    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
+    f" FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id AND m.run = j.run AND m.state = '{PENDING}'"
+    " ORDER BY m.member_id LIMIT 1)"
+    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND o.state = 'submitted' AND o.reason IS NULL"
+    " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"
+)
+"""The first pending member of each task with `after`, if its result must come from Orbit. One member is enough: either
+it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
+
+
+async def read(rows: Rows, ids: list[str]) -> list[Join]:
+    """Return those of these joins that exist. Raises NotCommitted. Safe to cancel."""
+    return [Join._make(row) for row in await rows.fetch(BY_ID, ids=ids)]
+
+
+async def of_rows(rows: Rows, ids: list[str], large_keys: list[str], *states: State) -> list[Join]:
+    """Like `read`, but also search the newest joins in these states for those with `large_keys`.
+
+    The row of a chord with a large callback only refers to its message, and so does not name its join.
+    """
+    found = await read(rows, ids)
+    for state in states:
+        found += map(Join._make, await rows.fetch(BY_KEY, state=state.value, keys=large_keys))
+    return found

@@ -1,0 +1,75 @@
+"""Find old joins, and delete them with their members."""
+# ruff: noqa: S608 - only constants are formatted
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from orbit.mysql.transaction import Transaction
+from receiver.records.access import execute_each, sql
+from receiver.records.joins.states import CHORD, OPEN
+
+_JOINS: Final = "receiver_joins AS j FORCE INDEX (PRIMARY)"
+_VERSION: Final = "j.changed_at, j.join_id, j.state, j.run"
+_OPEN: Final = ", ".join(f"'{state}'" for state in OPEN)
+_VIEW: Final = (
+    "FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
+    " ORDER BY v.task_version DESC LIMIT 1"
+)
+ANY: Final = sql("SELECT 1 FROM receiver_joins LIMIT 1")
+OLD: Final = sql(
+    f"SELECT {_VERSION}, j.operation_key, o.state, o.due_at, o.chosen_queue_id,"
+    f" (SELECT v.state {_VIEW}), (SELECT v.updated_at {_VIEW}) FROM receiver_joins AS j FORCE INDEX (by_state)"
+    " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id"
+    " WHERE j.state = $state AND j.queue_id IN ($queue_id, '') AND j.changed_at >= $at"
+    " AND (j.changed_at > $at OR j.join_id > $after) AND j.changed_at < $before"
+    " ORDER BY j.changed_at, j.join_id LIMIT $most"
+)
+WAITING_KEYS: Final = sql(
+    "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
+    f" WHERE state IN ({_OPEN}) AND operation_key IN ($keys)"
+)
+LOCK: Final = sql(f"SELECT {_VERSION} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
+LOCK_MEMBERS: Final = sql(
+    "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
+    " LIMIT $most FOR UPDATE SKIP LOCKED"
+)
+DELETE_MEMBER: Final = sql("DELETE FROM receiver_members WHERE join_id = $id AND member_id = $member_id")
+EMPTY: Final = sql(
+    f"SELECT j.join_id FROM {_JOINS} WHERE j.join_id IN ($ids)"
+    " AND (SELECT 1 FROM receiver_members AS m FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id LIMIT 1) IS NULL"
+)
+DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
+
+
+class Old(NamedTuple):
+    """A join, with its task's row in the outbox and the view of that, as far as they exist."""
+
+    changed_at: datetime
+    id: str
+    state: str
+    run: int
+    key: str | None
+    row_state: str | None
+    row_at: datetime | None
+    chosen_queue_id: str | None
+    view_state: str | None
+    view_at: datetime | None
+
+    @property
+    def is_open_chord(self) -> bool:
+        """Whether it is a chord that still counts its members."""
+        return self.id.startswith(CHORD) and self.state in OPEN
+
+
+async def delete(joins: Sequence[Old], most: int, tx: Transaction) -> bool:
+    """Delete some members of those joins that have not changed, and each join after its last. Return if more remain."""
+    unchanged = {(one.changed_at, one.id, one.state, one.run) for one in joins}
+    ids = [row[1] for row in await tx.fetch(LOCK, {"ids": [one.id for one in joins]}) if tuple(row) in unchanged]
+    if not ids:
+        return False
+    members = await execute_each(tx, DELETE_MEMBER, await tx.fetch(LOCK_MEMBERS, {"ids": ids, "most": most}))
+    await execute_each(tx, DELETE, await tx.fetch(EMPTY, {"ids": ids}))
+    return members == most

@@ -1,0 +1,178 @@
+"""Find and lock the blocked rows, and read what the outbox says about their flows."""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final, NamedTuple
+
+from orbit.protocol.celery import ANNOUNCEMENTS
+from receiver.records.access import Rows, sql
+from receiver.records.joins.states import AFTER, State, id_of_after, join_id_of
+from receiver.records.outbox.states import (
+    AFTER_KEYS,
+    CHECK_LONGEST_S,
+    CHORDS_AHEAD_S,
+    HAS_AFTER_KEYS,
+    HAS_VALID_KEY,
+    REQUEST_BYTES,
+)
+from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
+
+ROWS: Final = 50
+"""A round of checks takes at most so many rows of each kind."""
+SEARCHED: Final = 10_000
+"""What has no index is only searched among so many of the newest chords."""
+
+_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+_NEW_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
+_BLOCKED: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = 'blocked' AND queue_id = $queue_id"
+_IN_PAYLOAD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
+IS_CANCELLED: Final = (
+    "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
+    " AND (o.queue_id = '' OR r.queue_id IN (o.queue_id, ''))) >= o.created_at"
+)
+_CANCELLATIONS: Final = 1000
+"""Each round looks at so many of the newest revocations. The row of any other waits for its usual check."""
+_NEW_AT_ONCE: Final = 5
+"""The keys of one row can take more than 1 MB."""
+
+# The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `Due`.
+
+LOCK_DUE: Final = sql(
+    f"SELECT operation_key, queue_id, {_NEW_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
+    " WHERE state = 'blocked' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
+    f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {ROWS} FOR UPDATE SKIP LOCKED"
+)
+URGENT: Final = sql(
+    "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
+    f" WHERE state = '{State.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {ROWS})"
+    f" UNION (SELECT o.operation_key, o.queue_id, {_NEW_BYTES} FROM"
+    " (SELECT kind, target, queue_id, revoked_at FROM receiver_revocations FORCE INDEX (by_time)"
+    f" WHERE revoked_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND)"
+    f" ORDER BY revoked_at DESC LIMIT {_CANCELLATIONS}) AS r"
+    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target"
+    " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
+    " AND o.state = 'blocked' AND r.revoked_at >= o.created_at)"
+)
+CANCELLED: Final = sql(
+    "SELECT o.operation_key FROM receiver_revocations AS r FORCE INDEX (PRIMARY)"
+    " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target AND o.queue_id = $queue_id"
+    " WHERE r.kind = 'key' AND r.target IN ($keys) AND r.queue_id IN ($own, '') AND r.revoked_at >= o.created_at"
+)
+TRY_LOCK_KEYS: Final = sql(
+    f"SELECT {AFTER_KEYS} FROM {_BY_KEY} {BLOCKED_ROW} AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
+)
+LOCK_ROW: Final = sql(f"SELECT 1 FROM {_BY_KEY} {BLOCKED_ROW} FOR UPDATE")
+_TASK: Final = f"SELECT CAST(request AS BINARY), reason, created_at FROM {_BY_KEY} {RELEASABLE_ROW}"
+LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE")
+TRY_LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE SKIP LOCKED")
+IS_BLOCKED: Final = sql(f"SELECT 1 FROM {_BY_KEY} {RELEASABLE_ROW}")
+
+# The pages, `status` and pruning, which lock nothing here.
+
+QUEUES: Final = sql(
+    "SELECT state = 'blocked', CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT $most"
+)
+"""The texts of an edited row need not be valid UTF-8."""
+COUNT_AND_AGE: Final = sql(
+    "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
+    f" FROM (SELECT created_at FROM {_BLOCKED} LIMIT $most) AS found"
+)
+UNCHECKED: Final = sql(
+    "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
+    " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
+    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM {_BLOCKED}"
+    f" AND due_at <= ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND) ORDER BY due_at LIMIT $most) AS o"
+    f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER}', o.operation_key, ' ', o.queue_id))"
+    " AND j.state IN ('waiting', 'held')"
+)
+"""How many rows with `after` have no join yet, and for how many seconds a check is overdue. A check that fails has
+postponed its row all the same, so a row without a join is late by its whole age."""
+NAMES: Final = sql(
+    "SELECT operation_key, queue_id, handler, "
+    + ", ".join(_IN_PAYLOAD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
+    + " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = 'blocked'"
+)
+"""The columns of `Names`."""
+BY_CALLBACK: Final = sql(
+    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM {_BLOCKED}"
+    f" ORDER BY due_at DESC LIMIT {SEARCHED}) AS newest"
+    " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
+    f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
+)
+"""No check of a chord is ever due, so the chords are the last of the blocked rows."""
+NEW_KEYS: Final = sql(f"SELECT {AFTER_KEYS} FROM {_BY_KEY} WHERE operation_key = $key AND queue_id = $queue_id")
+TASKS_OF_KEYS: Final = sql(
+    f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
+)
+NEW_KEYS_PAGE: Final = sql(
+    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM {_BLOCKED}"
+    " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
+    f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
+    f" ORDER BY due_at, operation_key LIMIT {_NEW_AT_ONCE}"
+)
+ANNOUNCED: Final = sql(
+    "SELECT operation_key, "
+    + ", ".join(_IN_PAYLOAD.format(path) for path in ("end.state", "end.code", "end.chord"))
+    + f" FROM {_BY_KEY} WHERE operation_key IN ($keys)"
+)
+
+REQUESTS: Final = sql(
+    f"SELECT operation_key, state, {REQUEST_BYTES} FROM receiver_outbox"
+    " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
+)
+_KEYS: Final = (
+    "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
+)
+LIVE_KEYS: Final = sql(
+    f"({_KEYS} AND state IN ('waiting', 'refused') LIMIT $most)"
+    f" UNION ALL ({_KEYS} AND state = 'submitted' AND due_at >= $since LIMIT $most)"
+)
+"""A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
+
+
+class Announced(NamedTuple):
+    """A row of ANNOUNCED, in any state. It has the error code of the task that it is about, or is a chord's task."""
+
+    key: str
+    state: str | None
+    code: str | None
+    chord: str | None
+
+    @property
+    def is_chord(self) -> bool:
+        """Whether it is a chord's task. With a large callback, that lacks `chord`."""
+        return self.state == "JOINED"
+
+
+class Due(NamedTuple):
+    """A blocked row. It has `new_bytes` of keys until its join is made."""
+
+    key: str
+    queue_id: str
+    new_bytes: int
+
+    @property
+    def join_id(self) -> str:
+        """The id of its join."""
+        return id_of_after(self.key, self.queue_id)
+
+
+class Names(NamedTuple):
+    """What a blocked row says about itself."""
+
+    key: str
+    queue_id: str
+    handler: str
+    callback: str | None
+    callback_id: str | None
+    chord: str | None
+
+    @property
+    def join_id(self) -> str:
+        """The id of its join, as far as the row names it."""
+        return join_id_of(self.chord or "") if self.handler in ANNOUNCEMENTS else id_of_after(self.key, self.queue_id)
+
+
+async def announced(rows: Rows, keys: list[str]) -> list[Announced]:
+    """Return what the rows with these keys announce. Raises NotCommitted. Safe to cancel."""
+    return [Announced._make(row) for row in await rows.fetch_if_migrated(ANNOUNCED, keys=keys)]

@@ -1,0 +1,47 @@
+"""The statements with which the receiver writes, explains and deletes the rows of the result backend."""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from orbit.mysql.rows import RepeatedRow
+from receiver.records.access import named, sql
+from receiver.records.results.rows import COPY, GROUP, TASK, WRITE_END, WRITE_SECONDHAND_END
+
+WRITE_ENDS: Final = {
+    False: RepeatedRow(named(WRITE_END)),
+    True: RepeatedRow(named(WRITE_SECONDHAND_END)),
+}
+"""By whether a state is secondhand; see `receiver.flows.end.State`."""
+FAILED_STEPS: Final = sql(
+    "SELECT r.result_id, r.state, "
+    + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
+    + " FROM receiver_results AS r FORCE INDEX (PRIMARY) STRAIGHT_JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " ON v.consumer_name IN ($names) AND v.queue_id IN ($queues) AND v.task_id = r.task_id"
+    " STRAIGHT_JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
+    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
+    " WHERE r.result_id IN ($ids) AND r.part = ''"
+)
+"""A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
+written the member's state."""
+
+_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
+_THIS: Final = "WHERE result_id = $id AND part = $part"
+_REFERENCE: Final = "LEFT(content, 100)"
+"""Enough of a content to tell which pieces it refers to."""
+DUE: Final = sql(
+    "SELECT due_at, result_id, part, LENGTH(content) FROM receiver_results FORCE INDEX (by_time)"
+    " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
+    " ORDER BY due_at, result_id, part LIMIT $most"
+)
+LOCK_DUE: Final = sql(
+    f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_BY_KEY}"
+    " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
+)
+REFERENCES: Final = sql(
+    f"SELECT result_id, {_REFERENCE} FROM {_BY_KEY} WHERE result_id IN ($ids)"
+    f" AND (part IN ('{TASK}', '{GROUP}') OR LEFT(part, {len(COPY)}) = '{COPY}')"
+)
+LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")
+UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
+POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_THIS}")
+DELETE: Final = sql(f"DELETE FROM receiver_results {_THIS}")

@@ -1,0 +1,78 @@
+"""What all kinds of pruning share: small transactions with pauses between them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from msgspec import UNSET
+
+from orbit.sdk import TaskState
+from receiver.outbox.rows import CALL_S, Outbox
+from receiver.records.access import Rows
+from receiver.records.outbox import pruning as outbox
+from receiver.repair.prune.removal import batches
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient
+    from receiver.outbox.rows import Entry
+
+T = TypeVar("T")
+
+
+class Commit(Protocol):
+    """Runs a transaction with an account that may delete."""
+
+    def __call__(self, work: Callable[[Transaction], Awaitable[T]], /) -> Awaitable[T]:
+        """Return what `work` has returned, after the COMMIT."""
+
+
+async def paced(step: Awaitable[T]) -> T:
+    """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
+    begun = time.monotonic()
+    done = await step
+    await asyncio.sleep((time.monotonic() - begun) / 2)
+    return done
+
+
+async def outbox_batches(rows: Rows, entries: Sequence[Entry]) -> list[list[Entry]]:
+    """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
+    size_of = await outbox.sizes(rows, [one.key for one in entries])
+    return list(batches((one, size_of[one.key]) for one in entries))
+
+
+async def remove_entries(entries: Sequence[Entry], tx: Transaction) -> int:
+    """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
+    wanted = {outbox.Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
+    locked = map(outbox.Row._make, await tx.fetch(outbox.LOCK, {"keys": [one.key for one in entries]}))
+    return await outbox.delete(tx, [one for one in locked if one in wanted])
+
+
+async def can_run(client: OrbitClient, key: str) -> bool:
+    """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
+    page = await client.find_tasks(key)
+    return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)
+
+
+class Cleanup:
+    """The base of those who prune the client's queue. `lane` reads, and `commit` has an account that may delete.
+
+    Their methods raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
+    """
+
+    def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit) -> None:
+        self._client = client
+        self._commit = commit
+        self._queue_id = client.credentials.queue_id
+        self._rows = Rows(lane, {"queue_id": self._queue_id}, CALL_S)
+        self._outbox = Outbox(lane, self._queue_id)
+
+    async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
+        while await paced(self._commit(delete)):
+            pass
