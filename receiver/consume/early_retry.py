@@ -37,8 +37,8 @@ from receiver.inbox.queue import Entry as QueueEntry
 from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.refusal import GIVEN_UP, Refusal
 from receiver.quarantine.retry import WITHIN_S, retry_in
-from receiver.quarantine.rows import MOST
 from receiver.records.access import if_migrated
+from receiver.records.quarantine import MOST
 from receiver.repair import results
 from receiver.restore.deliveries import discarded_in_orbit, frozen
 from receiver.setup.binding import unless_older

@@ -17,7 +17,7 @@ from receiver.observe.beat import beat_problems
 from receiver.observe.flows import flow_problems
 from receiver.observe.outbox import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURES
-from receiver.quarantine.rows import MOST
+from receiver.records.quarantine import MOST
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

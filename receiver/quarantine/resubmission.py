@@ -23,7 +23,7 @@ from receiver.outbox import successors
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of
 from receiver.outbox.statement import statement_before, statement_of
-from receiver.quarantine.rows import MOST
+from receiver.records.quarantine import MOST
 
 if TYPE_CHECKING:
     from receiver.app.definition import App

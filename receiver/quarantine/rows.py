@@ -18,7 +18,7 @@ from receiver.quarantine.notice import named_insert, notice_of
 from receiver.quarantine.refusal import GIVEN_UP, cause_in, names_in, split_detail
 from receiver.records import quarantine, view_sql
 from receiver.records.access import LONG_AGO, Rows, if_migrated, keyset_pages
-from receiver.records.quarantine import State
+from receiver.records.quarantine import MOST, State
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.quarantine.refusal import Refusal
 
-MOST: Final = quarantine.MOST
 CALL_S: Final = 5.0
 
 _BODY_MARK: Final = f'"{exactly_once.MARK}":'
@@ -157,9 +156,8 @@ class Quarantine:
 
     async def unstored(self, delivery_ids: Sequence[str]) -> list[Entry]:
         """Return the entries of these deliveries, unless their events are stored or the table is missing."""
-        return [
-            _entry_of(row) for row in await self._rows.fetch_if_migrated(quarantine.UNSTORED, ids=list(delivery_ids))
-        ]
+        rows = await self._rows.fetch_if_migrated(quarantine.UNSTORED, ids=list(delivery_ids))
+        return [_entry_of(row) for row in rows]
 
     async def last_discarded(
         self, after: tuple[datetime, str] | None, most: int, *, only_requested: bool
@@ -187,10 +185,8 @@ class Quarantine:
 
     async def open_ids(self, *, budget_s: float = CALL_S) -> set[str]:
         """Return the deliveries whose events wait for a person."""
-        return {
-            row[0]
-            for row in await self._lane.read(lambda tx: tx.fetch(quarantine.OPEN_IDS, self._scope), budget_s=budget_s)
-        }
+        rows = await Rows(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
+        return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
     async def discard(self, *delivery_ids: str) -> None:
         """Mark events as not needed, and end their requests. If one is for a body of Celery, announce its failure."""

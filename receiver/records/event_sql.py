@@ -1,4 +1,11 @@
-"""The SQL of `receiver_inbox`, apart from the store's transaction. Older tables have only the primary key."""
+"""The SQL of `receiver_inbox`, apart from the store's transaction. Older tables have only the primary key.
+
+    no row ──the store──▶ whole ──SHORTEN──▶ without its result, as `receiver.records.body` describes
+
+REMOVE deletes a row in either state. `applied` says whether the event has advanced the view of its task.
+
+Every transaction locks events before views, each in the order of their keys. Pruning skips rows that are locked.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final

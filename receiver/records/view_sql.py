@@ -1,4 +1,10 @@
-"""The SQL of `receiver_task_views`, apart from the store's transaction."""
+"""The SQL of `receiver_task_views`, apart from the store's transaction.
+
+A task's row has the state and the result of its event with the highest version. The store creates the row, and only
+moves it to a higher version. `receiver rebuild-view` repairs it from the inbox, and pruning removes it with its events.
+
+Views are locked after events, in the order of their keys.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final

@@ -28,7 +28,7 @@ from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, Place, State, is_replaced
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.request import valid_time
-from receiver.quarantine.rows import MOST as QUARANTINED_MOST
+from receiver.records.quarantine import MOST as QUARANTINED_MOST
 from receiver.records.quarantine import State as Keeping
 
 if TYPE_CHECKING:
