@@ -31,8 +31,8 @@ from receiver.encryption.cipher import Damaged, decrypt, digests_of, encrypt, ke
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.end import End, result_with
 from receiver.handler.secrecy import Secrecy, within
-from receiver.outbox.keys import DIGEST_LABEL
-from receiver.outbox.replayed import arguments_in
+from receiver.outbox.keys import arguments_in
+from receiver.records.outbox.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext

@@ -22,10 +22,10 @@ from receiver.handler.router import STATES
 from receiver.handler.secrecy import has_decrypted
 from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
-from receiver.outbox.keys import key_for
-from receiver.outbox.progress import parameters, result_of
-from receiver.outbox.replayed import DJANGO_TASK
-from receiver.outbox.request import row_of
+from receiver.outbox.keys import DJANGO_TASK, key_for
+from receiver.outbox.progress import result_of
+from receiver.outbox.request import revocation_of, row_of
+from receiver.records.outbox.progress import parameters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.request import Options
-    from receiver.outbox.statement import TaskInsert
+    from receiver.records.outbox.core import TaskInsert
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -237,7 +237,7 @@ class Task(Generic[T, R, F]):
             return self._app._cancel_task(self.name, key, queue_id)  # noqa: SLF001 - hidden from users only
         from receiver.outbox.statement import statement_before  # a process that writes with Django needs no SQLAlchemy
 
-        return session.execute(statement_before((revocations.INSERT, revocations.values_for_key(key, queue_id))))
+        return session.execute(statement_before((revocations.INSERT, revocation_of(key, queue_id))))
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""

@@ -19,8 +19,8 @@ from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.flows import repairs
 from receiver.flows.reading import Flow, Flows
 from receiver.observe.find import with_progress
-from receiver.outbox.outcome import State
 from receiver.outbox.rows import Outbox
+from receiver.records.outbox.states import RowState
 from receiver.settings import load
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from receiver.outbox.rows import Entry
     from receiver.settings import Settings
 
-_OPEN: Final = (State.REFUSED, State.WAITING)
+_OPEN: Final = (RowState.REFUSED, RowState.WAITING)
 _NO_CHORD: Final = (
     "{key} is the callback of a chord, which needs the values of all members. Repeat those that have failed with"
     " `orbit task retry`, or give the callback up with `receiver outbox discard`. To see them, run:"
@@ -46,9 +46,9 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
         flows = Flows(lane, settings.credentials.queue_id)
         blocked: set[tuple[str, str]] = set()  # each check moves such a row to a later page
         with out.table(nothing="no tasks wait in the outbox"):
-            async for page in rows.pages(*(State if everything else (*_OPEN, State.BLOCKED))):
+            async for page in rows.pages(*(RowState if everything else (*_OPEN, RowState.BLOCKED))):
                 unseen = [one for one in page if (one.key, one.queue_id) not in blocked]
-                blocked.update((one.key, one.queue_id) for one in unseen if one.state == State.BLOCKED)
+                blocked.update((one.key, one.queue_id) for one in unseen if one.state == RowState.BLOCKED)
                 for entry in await with_progress(flows, unseen):
                     out.members(members_of(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
@@ -73,7 +73,7 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
     async with _opened(settings) as (lane, rows):
         blocked = await _blocked(settings, lane, rows, keys)
         discarded = [one.join.key for one in blocked if await repairs.discard(lane, one.join)]
-        if any(one.state == State.WAITING for one in await rows.keyed(*keys)):
+        if any(one.state == RowState.WAITING for one in await rows.keyed(*keys)):
             say("a waiting task may already have reached Orbit; to find out, run: orbit task show --key KEY")
         await _decide(settings, lane, rows.discard, "discarded", keys, decided=discarded)
 
@@ -108,7 +108,7 @@ def _require_one(keys: Sequence[str], *, everything: bool) -> None:
 
 async def _blocked(settings: Settings, lane: Lane, rows: Outbox, keys: Sequence[str]) -> list[Flow]:
     """Return the flows of this queue's blocked rows with these keys."""
-    own = {(one.key, one.queue_id) for one in await rows.own(await rows.keyed(*keys)) if one.state == State.BLOCKED}
+    own = {(one.key, one.queue_id) for one in await rows.own(await rows.keyed(*keys)) if one.state == RowState.BLOCKED}
     flows = await Flows(lane, settings.credentials.queue_id).of_keys([key for key, _ in own])
     return [one for one in flows if (one.join.key, one.join.queue_id) in own]
 
@@ -129,7 +129,7 @@ async def _decide(
     count = len(decided) + await change(named)
     await repairs.check_soon(lane, keys, queue_id)
     if not keys:
-        async for page in rows.pages(State.REFUSED, before=await rows.now()):  # they can be refused again meanwhile
+        async for page in rows.pages(RowState.REFUSED, before=await rows.now()):  # they can be refused again meanwhile
             own = await rows.own(page)
             count += await change(own)
             await repairs.check_soon(lane, [one.key for one in own], queue_id)

@@ -32,9 +32,9 @@ from receiver.commands.tasks import say_state
 from receiver.flows.reading import Flows
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
 from receiver.observe.flows import progress_of
-from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import Outbox
 from receiver.records.body import Body, body_of
+from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State
 from receiver.settings import load
 
@@ -91,7 +91,7 @@ async def show_task(
         found |= document("result", view.result)
     if failed := [one for one in failed if not one.waits_for_retry]:
         found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
-    if sent is not None and sent.state != Sending.SUBMITTED:  # the result is that of an earlier task with the key
+    if sent is not None and sent.state != RowState.SUBMITTED:  # the result is that of an earlier task with the key
         say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
     print_with_history(Printer(as_json), shown(found, documents={"result"} if show_result else ()), history)
     await say_state(settings, wanted)
@@ -146,7 +146,7 @@ async def _in_outbox(settings: Settings, key: str) -> Entry | None:
         rows = await with_progress(
             Flows(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
         )
-    return min(rows, key=lambda one: one.state == Sending.SUBMITTED, default=None)
+    return min(rows, key=lambda one: one.state == RowState.SUBMITTED, default=None)
 
 
 async def _last_task(settings: Settings, queries: Queries, key: str, sent: Entry | None) -> str:

@@ -18,9 +18,9 @@ from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
 from receiver.observe.tasks.state import Action, Place, State
 from receiver.outbox import revocations
-from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import named
+from receiver.records.outbox.states import RowState
 from receiver.repair.results import discard_results, retry_results
 
 if TYPE_CHECKING:
@@ -125,7 +125,7 @@ async def _change_rows(reader: Reader, action: Action, tasks: Sequence[Task]) ->
     entries = {one.ref: one.facts.unsent.entry for one in tasks if one.facts.unsent}
     waiting, refused, blocked = (
         [one for one in tasks if entries[one.ref].state == state]
-        for state in (Sending.WAITING, Sending.REFUSED, Sending.BLOCKED)
+        for state in (RowState.WAITING, RowState.REFUSED, RowState.BLOCKED)
     )
     await _revoke(reader, waiting)
     outbox = Outbox(reader.lanes, queue_id)

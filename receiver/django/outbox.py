@@ -12,16 +12,16 @@ from django.db.transaction import TransactionManagementError
 from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import insert_for
-from receiver.outbox.progress import parameters
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
 from receiver.records.outbox.errors import outbox_advice
+from receiver.records.outbox.inserts import insert_for, query_for_keys
+from receiver.records.outbox.progress import parameters
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.outbox.insert import Write
     from receiver.outbox.request import Options
+    from receiver.records.outbox.inserts import Write
 
 __all__ = ["submit"]
 
@@ -97,7 +97,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] 
         return
     if keys := after.keys_to_find(row):
         with connection.cursor() as cursor:
-            cursor.execute(_for_outbox(after.query_for(keys, row["queue_id"]), connection), ())
+            cursor.execute(_for_outbox(query_for_keys(keys, row["queue_id"]), connection), ())
             after.require_found(keys, cursor.fetchall())
     database, sql = _database_of(connection), insert_for(row)
     if _is_shared() is not None or not database:
@@ -157,7 +157,7 @@ def _require_mysql(connection: Any) -> None:
 
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
-    """Execute the query of `receiver.outbox.progress`."""
+    """Execute the query of `receiver.records.outbox.progress`."""
     connection = connections[alias()]
     with connection.cursor() as cursor:
         cursor.execute(_for_outbox(query, connection), parameters(receiver_name(), handler, key))

@@ -15,8 +15,8 @@ from receiver.django import outbox
 from receiver.django.installed import DEFAULTS_SETTING, alias, receiver_name
 from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
-from receiver.outbox.progress import query
-from receiver.outbox.request import QUEUE_VARIABLE
+from receiver.outbox.request import QUEUE_VARIABLE, revocation_of
+from receiver.records.outbox.progress import query
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,7 +36,7 @@ class DjangoApp(App):
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
         """Write a revocation with Django's connection, in its transaction if it has one."""
-        values = revocations.values_for_key(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
+        values = revocation_of(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
         outbox.execute([(revocations.INSERT, values)], connections[alias()])
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:

@@ -19,7 +19,7 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
-from receiver.outbox.insert import Write
+from receiver.records.outbox.inserts import Write
 
 T = TypeVar("T")
 

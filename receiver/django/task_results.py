@@ -16,8 +16,8 @@ from receiver.django.installed import HANDLER as HANDLER  # noqa: PLC0414 - expo
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
 from receiver.flows.end import without_end
-from receiver.outbox import progress
 from receiver.outbox.request import task_in
+from receiver.records.outbox import progress
 
 if TYPE_CHECKING:
     from django.tasks import Task, TaskResult

@@ -3,22 +3,11 @@
 from __future__ import annotations
 
 import sys
-from typing import Final
 
 from django.db import connections
 
 from receiver.django.installed import alias, is_test_database
-
-_OF_TASKS: Final = frozenset(
-    {
-        "receiver_outbox",
-        "receiver_bodies",
-        "receiver_revocations",
-        "receiver_results",
-        "receiver_joins",
-        "receiver_members",
-    }
-)
+from receiver.records.testing import DELETE_ALL
 
 
 def create_test_tables(using: str, **_: object) -> None:
@@ -34,8 +23,8 @@ def empty_test_outbox(using: str, **_: object) -> None:
     connection = connections[using]
     if is_under_test(using):
         with connection.cursor() as cursor:
-            for table in _OF_TASKS.intersection(connection.introspection.table_names(cursor)):
-                cursor.execute(f"DELETE FROM {table}")  # noqa: S608 - a constant
+            for table in set(DELETE_ALL).intersection(connection.introspection.table_names(cursor)):
+                cursor.execute(DELETE_ALL[table])
 
 
 def is_under_test(using: str) -> bool:

@@ -13,11 +13,11 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
+from receiver.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.records.access import if_migrated, sql
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
 from receiver.setup import mode
-from receiver.setup.binding import DATABASE_ID
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -26,15 +26,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_RECEIVES: Final = sql("SELECT 1 FROM receiver_state WHERE name = $name LIMIT 1")
-_UNANSWERED: Final = sql(
-    "SELECT 1 FROM receiver_outbox WHERE state IN ('waiting', 'blocked')"
-    " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
-)
 _HAS_TABLE: Final = sql(
     "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = $name"
 )
-_FORGET_OTHERS: Final = sql("DELETE FROM receiver_state WHERE name = $name AND queue_id <> $queue_id")
 
 _HAS_SEPARATE: Final = (
     "this database gets the results of a separate Orbit, and two Orbits cannot share an outbox. To leave that one, let"
@@ -97,18 +91,17 @@ def leave(variables: Mapping[str, str]) -> None:
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
-    receives = await transaction.fetch_one(_RECEIVES, {"name": DATABASE_ID}) is not None
-    if receives and await mode.embedded_queue(transaction) is None:
+    if await transaction.fetch(RECEIVED_QUEUES) and await mode.embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
 
 
 async def _take_over(transaction: Transaction, queue_id: str) -> None:
     if await mode.embedded_queue(transaction) == queue_id:
         return
-    if await transaction.fetch_one(_UNANSWERED, {"queue_id": queue_id}) is not None:
+    if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
     # A relay only sends a task that names no queue if no other queue has a receiver in its database.
-    await transaction.execute(_FORGET_OTHERS, {"name": DATABASE_ID, "queue_id": queue_id})
+    await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
     await mode.record(transaction, queue_id)
 
 

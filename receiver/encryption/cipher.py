@@ -16,8 +16,8 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
 from receiver.handler.guard import Advice
 from receiver.inbox.cause import HasSubject
+from receiver.records.outbox.inserts import DIGEST_LENGTH
 
-DIGEST_LENGTH: Final = 16
 RESTORE_KEY: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _DIGESTS_MOST: Final = 7
 """So many fit into a label."""

@@ -22,12 +22,12 @@ from receiver.flows import joins
 from receiver.outbox import after, successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
-from receiver.outbox.progress import Progress
-from receiver.outbox.request import NO_QUEUE
 from receiver.records.access import Rows
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
 from receiver.records.outbox import blocked, transitions
+from receiver.records.outbox.progress import Progress
+from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -16,11 +16,11 @@ from receiver.flows.decision import is_news
 from receiver.flows.end import carried_by, has_end
 from receiver.outbox import successors
 from receiver.outbox.activity import note_write
-from receiver.outbox.after import BLOCKED
-from receiver.outbox.progress import Progress
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, SUCCEEDED, Join, State, join_id_of
 from receiver.records.outbox import transitions
+from receiver.records.outbox.progress import Progress
+from receiver.records.outbox.states import RowState
 from receiver.records.results import rows as results
 from receiver.records.results.statements import WRITE_ENDS
 
@@ -171,7 +171,7 @@ def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
     for event, end in ends:
         steps += [_row_of(step, event) for step in end.steps]
         for chord in end.chords:
-            steps.append(_row_of(chord.step, event) | {"state": BLOCKED})
+            steps.append(_row_of(chord.step, event) | {"state": RowState.BLOCKED})
             join = {"join_id": join_id_of(chord.id), "size": chord.size}
             begun.append(join | {"key": chord.step.key, "queue_id": event.queue_id})
     if begun:

@@ -19,10 +19,11 @@ from orbit.protocol.errors import InvalidJSON
 from receiver.flows.decision import counted, failure_key, is_news, next_state
 from receiver.outbox.order import head_start_s
 from receiver.outbox.replayed import is_unchecked
-from receiver.outbox.request import task_in, valid_time
+from receiver.outbox.request import task_in
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, OPEN, PENDING, Join, State
 from receiver.records.outbox import blocked, transitions
+from receiver.records.outbox.states import valid_time
 from receiver.records.revocations import statements as revocations
 
 if TYPE_CHECKING:

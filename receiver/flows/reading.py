@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
-from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import after
-from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.rows import CALL_S, MOST, NAMED
 from receiver.records.access import Rows, if_migrated
+from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.joins import lookups
 from receiver.records.joins.states import (
     CHORD,
@@ -30,6 +29,7 @@ from receiver.records.joins.states import (
     join_id_of,
 )
 from receiver.records.outbox import blocked
+from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import FAILED_STEPS
 

@@ -35,8 +35,6 @@ INSERT_INBOX: Final = compile_statement(
 )
 """Insert the event into the inbox. Only here, a duplicate key means that the event is already recorded."""
 
-SELECT_SCOPES: Final = Statement("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
-"""List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
 
 INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
 """INSERT_INBOX for many events, in the order of their keys. A duplicate key means that one is already recorded."""

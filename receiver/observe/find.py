@@ -11,8 +11,8 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.attempts import RETRYING
 from receiver.observe.flows import progress_of
-from receiver.outbox.after import BLOCKED
 from receiver.records.event_sql import KEY_INDEX
+from receiver.records.outbox.states import RowState
 from receiver.records.queries import TooLarge
 from receiver.restore.deliveries import frozen, tried_deliveries
 from receiver.setup.binding import unless_older
@@ -82,7 +82,7 @@ def told_by(stored: StoredEvent) -> Told:
 
 async def with_progress(flows: Flows, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
     """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
-    found = await flows.of_keys([one.key for one in entries if one.state == BLOCKED])
+    found = await flows.of_keys([one.key for one in entries if one.state == RowState.BLOCKED])
     reasons = {
         (one.join.key, one.join.queue_id): progress_of(await flows.with_members(one) if members else one)
         for one in found

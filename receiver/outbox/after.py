@@ -1,8 +1,7 @@
 """The option `after`: a task that is written as `blocked`, with the keys of the tasks that it waits for. No I/O.
 
-An application executes one statement for a task, and one statement writes one table. So the keys follow the request in
-its column, beyond `request_bytes`, until a receiver moves them into a join; see `receiver.flows.checks`. Stored rows
-have this form, so it may only grow.
+The keys follow the request in its column, as `receiver.records.outbox.states` describes, until `receiver.flows.checks`
+moves them into a join. Stored rows have this form, so it may only grow.
 """
 
 from __future__ import annotations
@@ -17,17 +16,12 @@ from orbit.protocol.json.values import parse_key
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.origin import REPLAYED_TASK
+from receiver.records.outbox.states import RowState
 
-BLOCKED: Final = "blocked"
-"""The state of a row that waits for other tasks. No relay of any release submits it."""
 KEYS_MOST: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
-JOIN: Final = "after "
-"""The id of such a row's join begins with this."""
 
 _NAMED: Final = 5
-_SEAM: Final = b'}{"keys":['
-"""Where a request ends and its keys begin. No valid JSON contains this."""
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
 
 
@@ -65,20 +59,9 @@ def blocked(row: dict[str, Any], after: After) -> dict[str, Any]:
     """Return the values of `row_of` for a task that waits."""
     return row | {
         "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
-        "state": BLOCKED,
+        "state": RowState.BLOCKED.value,
         "reason": None,
     }
-
-
-def without_keys(column: bytes) -> bytes:
-    """Return the request in the column `request`, whether or not keys follow it."""
-    request, seam, _ = column.partition(_SEAM)
-    return request + seam[:1]
-
-
-def join_id(key: str, queue_id: str) -> str:
-    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
-    return f"{JOIN}{key} {queue_id}".rstrip()
 
 
 def keys_to_find(row: Mapping[str, Any]) -> Sequence[str]:
@@ -88,16 +71,6 @@ def keys_to_find(row: Mapping[str, Any]) -> Sequence[str]:
     """
     after = row["request_hex"][2 * row["request_bytes"] :]
     return decode(bytes.fromhex(after)).keys if after and REPLAYED_TASK.get() is None else ()
-
-
-def query_for(keys: Sequence[str], queue_id: str) -> str:
-    """Return the query for those keys that have a task. It has no parameters, whose style depends on the driver."""
-    listed = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
-    in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
-    return (
-        "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
-        f" WHERE operation_key IN ({listed}){in_queue}"
-    )
 
 
 def require_found(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:

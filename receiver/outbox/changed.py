@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
 from receiver.records import state
-from receiver.setup.names import OWNER
+from receiver.records.state import OWNER
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -2,7 +2,7 @@
 
 A claim skips locked rows, and remembers no position: a row that commits late is as due as any other. If a claim or its
 outcome is lost, the rows become due again, and Orbit recognises their keys. A leading relay needs no claim for
-the few rows that its poll has read; see `marks`.
+the few rows that its poll has read; see `receiver.outbox.marks`.
 
 A new due time or state moves the row in the index `by_state`, so it must wait if the application has locked that gap.
 A claim `InPlace` changes no indexed column, and so never waits for a gap.
@@ -16,19 +16,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.outbox import changed
-from receiver.outbox.outcome import HELD, State
-from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.records.access import sql
+from receiver.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
+from receiver.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from orbit.mysql.transaction import Asked, Transaction
-    from receiver.outbox.outcome import SendResult
 
-LEASE_S: Final = 15
-"""How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
 BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
@@ -37,21 +34,22 @@ FEW: Final = 16
 _POLLED_BYTES: Final = 16 * 1024
 """A larger request is only read by a claim."""
 
-_DUE: Final = (
-    "FROM receiver_outbox FORCE INDEX (by_state)"
-    " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6)"
-    " AND operation_key IN ($sent) IS NOT TRUE"
-    # No statement could name a key with half of a surrogate pair, so its row stays waiting.
-    " AND COALESCE(chosen_queue_id, $own) = $own AND HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
+HELD: Final = (
+    "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
+    " transaction, and use READ COMMITTED"
 )
-_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
-_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+
+_IS_DUE: Final = (
+    "due_at <= UTC_TIMESTAMP(6) AND operation_key IN ($sent) IS NOT TRUE"
+    f" AND COALESCE(chosen_queue_id, $own) = $own AND {HAS_VALID_KEY}"
+)
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
 # The `due_at` of a blocked row is the time of its next check. That is within a day, or for a chord never.
 _BLOCKED: Final = (
-    "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state) WHERE state = 'blocked' AND queue_id IN ($own, '') AND due_at"
+    "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
+    f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"
 )
 
 _CLAIMED: Final = (
@@ -66,7 +64,8 @@ _POLL: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)),"
     f" EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_ROW}"
 ) + "".join(
-    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, {_CLAIMED} {_DUE.format(queue)}"
+    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
+    f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
     f" ORDER BY due_at, operation_key LIMIT {FEW})"
     for number, queue in enumerate(("$own", "''"))
 )
@@ -76,21 +75,16 @@ POLL: Final = sql(f"SELECT NULL, NULL, {_POLL}")
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, {_POLL}")
 """MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
 LOCK_DUE: Final = sql(
-    f"SELECT {_CLAIMED} {_DUE.format('$queue_id')} AND ($repeat OR reason IS NULL)"
+    f"SELECT {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
+    f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM {_BY_KEY} {_THESE}")
-_CHOOSE: Final = f"UPDATE {_BY_KEY} SET chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
-POSTPONE: Final = sql(f"{_CHOOSE}, due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {_THESE}")
-MARK_HELD: Final = sql(f"{_CHOOSE}, reason = '{HELD}' {_THESE}")
-EXISTING: Final = sql(f"SELECT operation_key FROM {_BY_KEY} {_THESE}")
-LOCK_THESE: Final = sql(f"SELECT {_NAMES}, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
-MARK_SUBMITTED: Final = sql(
-    f"{_CHOOSE}, state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
-    f" due_at = UTC_TIMESTAMP(6) {_THESE}"
+REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
+EXISTING: Final = sql(f"SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
+LOCK_THESE: Final = sql(
+    f"SELECT {_NAMES}, state FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS} FOR UPDATE SKIP LOCKED"
 )
-MARK_FAILED: Final = sql(f"{_CHOOSE}, state = $state, reason = $reason, due_at = UTC_TIMESTAMP(6) {_THESE}")
 
 
 class Claimed(NamedTuple):
@@ -108,6 +102,18 @@ class Claimed(NamedTuple):
     has_chosen_queue: bool
     due_at: bytes
     handler: bytes
+
+
+class SendResult(NamedTuple):
+    """The next state of a row, with the id of its task, or with the reason why it has none.
+
+    `other_payload` says that Orbit's task is from an earlier call of a result function, which gave it another payload.
+    """
+
+    state: RowState
+    reason: str | None = None
+    task_id: str | None = None
+    other_payload: bool = False
 
 
 class InPlace(NamedTuple):
@@ -203,10 +209,11 @@ async def claim(
         texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
     if rows:
-        await transaction.execute(
-            MARK_HELD if place else POSTPONE,
-            {"queue_id": queue_id, "keys": [one.key for one in rows], "chosen": own if choose else None},
-        )
+        these = {"queue_id": queue_id, "keys": [row.key for row in rows], "chosen": own if choose else None}
+        if place:
+            await transaction.execute(CLAIM_IN_PLACE, {**these, "reason": HELD})
+        else:
+            await transaction.execute(CLAIM, these)
     return rows
 
 
@@ -224,11 +231,11 @@ async def settle(
     for key, sha256, state in locked:
         if (outcome := tried.get((key, sha256))) is None:
             continue  # it was discarded, and another task has taken its key
-        if state == State.SUBMITTED:
+        if state == RowState.SUBMITTED:
             continue  # by now, the row may name a person's retry of that task
-        if outcome.state is State.SUBMITTED:  # also after a discard, which has come too late
+        if outcome.state is RowState.SUBMITTED:  # also after a discard, which has come too late
             submitted[key] = outcome.task_id
-        elif state == State.WAITING:
+        elif state == RowState.WAITING:
             failed[outcome].append(key)
     these = {"queue_id": queue_id, "chosen": own if choose else None}
     writes: list[Asked] = [

@@ -13,9 +13,9 @@ from contextlib import suppress
 from queue import Empty, Full, LifoQueue
 from typing import Any, Final, TypeVar
 
-from receiver.outbox.insert import Write
 from receiver.outbox.outages import NoPrimary, is_waiting
 from receiver.records.outbox.errors import outbox_advice
+from receiver.records.outbox.inserts import Write
 
 T = TypeVar("T")
 

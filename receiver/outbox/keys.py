@@ -1,4 +1,4 @@
-"""The key of a task that is submitted without one. No I/O.
+"""The key of a task that is submitted without one, and whether a replay gives it the same arguments. No I/O.
 
 Such a task normally gets a new key, and so always runs. But a replay calls a result function again, and what that
 submits must then be the tasks that Orbit already has. So there, the key follows from the event. It does not follow from
@@ -9,18 +9,23 @@ from __future__ import annotations
 
 import hashlib
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
+from orbit.protocol.encrypted import ENCRYPTED
+from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from receiver.handler.origin import ORIGIN, NotDerivable
+from receiver.records.outbox.inserts import DIGEST_LABEL
+
+if TYPE_CHECKING:
+    from orbit.protocol.http.tasks import SubmitTask, Task
 
 _PREFIX: Final = "de71bed0"
 """Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
 _DERIVED: Final = re.compile(_PREFIX + "[0-9a-f]{24}")
 
-DIGEST_LABEL: Final = "arguments_sha256"
-"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it.
-An encrypted one has a digest for each of its sender's keys there."""
+DJANGO_TASK: Final = "django.task"
+"""The name of all tasks of `django.tasks`. Beside the arguments, their payload has times, which differ in a replay."""
 
 
 class DerivedKey(str):
@@ -58,3 +63,18 @@ def is_derived(key: str) -> bool:
 def share_digest(one: str | None, other: str | None) -> bool:
     """Whether two values of `DIGEST_LABEL` show that their tasks have the same arguments."""
     return not set((one or "").split()).isdisjoint((other or "").split())
+
+
+def same_arguments(replayed: SubmitTask, first: Task) -> bool:
+    """Whether a replay has given a task the arguments with which Orbit has it."""
+    if share_digest((replayed.labels or {}).get(DIGEST_LABEL), (first.labels or {}).get(DIGEST_LABEL)):
+        return True
+    return arguments_in(replayed.handler, bytes(replayed.payload)) == arguments_in(first.handler, bytes(first.payload))
+
+
+def arguments_in(handler: str, text: bytes) -> bytes:
+    """Return the part of a payload that is the same in a replay, as canonical JSON."""
+    payload: Any = strict.parse(text, max_bytes=len(text))
+    if handler == DJANGO_TASK and isinstance(payload, dict) and ENCRYPTED not in payload:
+        payload = [payload.get(name) for name in ("task", "args", "kwargs")]
+    return strict.canonical(payload)

@@ -10,14 +10,13 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.throttle import Throttle
-from receiver.outbox.claims import LEASE_S
+from receiver.records.outbox.states import LEASE_S
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from typing import TypeAlias
 
-    from receiver.outbox.claims import Claimed
-    from receiver.outbox.outcome import SendResult
+    from receiver.outbox.claims import Claimed, SendResult
 
     Settle: TypeAlias = Callable[[str, Mapping[Claimed, SendResult]], Awaitable[Collection[Claimed] | None]]
     """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""

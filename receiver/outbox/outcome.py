@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
-from receiver.outbox.keys import DIGEST_LABEL, share_digest
+from receiver.outbox.claims import SendResult
+from receiver.outbox.keys import share_digest
+from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
@@ -15,36 +17,17 @@ if TYPE_CHECKING:
 REASON_LENGTH: Final = 500
 
 
-State = RowState
-
-
-class SendResult(NamedTuple):
-    """The next state of a row, with the id of its task, or with the reason why it has none.
-
-    `other_payload` says that Orbit's task is from an earlier call of a result function, which gave it another payload.
-    """
-
-    state: State
-    reason: str | None = None
-    task_id: str | None = None
-    other_payload: bool = False
-
-
-DAMAGED: Final = SendResult(State.REFUSED, "somebody has changed the column request, so it cannot be read")
+DAMAGED: Final = SendResult(RowState.REFUSED, "somebody has changed the column request, so it cannot be read")
 AMBIGUOUS: Final = SendResult(
-    State.REFUSED,
+    RowState.REFUSED,
     "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
     " ORBIT_QUEUE_ID. After a restore or a crash, it may already have gone to its queue, and would run again in"
     " another. With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
 )
 FORGOTTEN: Final = SendResult(
-    State.REFUSED,
+    RowState.REFUSED,
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
-)
-HELD: Final = (
-    "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
-    " transaction, and use READ COMMITTED"
 )
 
 _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
@@ -60,16 +43,16 @@ def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False, dige
     A `derived` key stands for its first task with any payload. `digest` is the value of its `DIGEST_LABEL`.
     """
     if not isinstance(result, OrbitError):
-        return SendResult(State.SUBMITTED, task_id=result.task.task_id)
+        return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
-        return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
+        return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
     if (earlier := result.earlier) is not None:
         same = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
         if same or derived:
-            return SendResult(State.SUBMITTED, task_id=earlier.task_id, other_payload=not same)
+            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not same)
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
         reason += "; discard it. Only if it is other work than that task, write it again with a new key"
-    return SendResult(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])
+    return SendResult(RowState.REFUSED if for_good else RowState.WAITING, reason[:REASON_LENGTH])

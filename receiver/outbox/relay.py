@@ -23,14 +23,14 @@ from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
 from receiver.outbox import changed, claims
 from receiver.outbox.activity import Activity
+from receiver.outbox.claims import HELD
 from receiver.outbox.lead import Lead
 from receiver.outbox.marks import Marks
-from receiver.outbox.outcome import HELD, State
-from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.outbox.sending import Sender
 from receiver.outbox.ways import Chooser, Condition, Role, Way, role_of, sent_by_one
 from receiver.records.access import again, if_migrated
+from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -38,8 +38,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from receiver.outbox.claims import Claimed, Due
-    from receiver.outbox.outcome import SendResult
+    from receiver.outbox.claims import Claimed, Due, SendResult
     from receiver.outbox.sending import OwnWorker
 
 BATCHES: Final = 2
@@ -272,7 +271,7 @@ class Relay:
             await self._back_off()
             place = place._replace(at=rows[-1].due_at.decode(), key=rows[-1].key)
         if place.repeat:
-            self._repeat_at[queue_id] = time.monotonic() + claims.LEASE_S
+            self._repeat_at[queue_id] = time.monotonic() + LEASE_S
 
     async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
         await self._settle(queue_id, await self._submit(rows, ambiguous=ambiguous), is_claimed=True)
@@ -282,7 +281,7 @@ class Relay:
         outcomes = await self._submit(rows, ambiguous=False)
         self._marks.add(queue_id, outcomes)
         is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
-        if is_awaited or any(one.state is not State.SUBMITTED for one in outcomes.values()):
+        if is_awaited or any(one.state is not RowState.SUBMITTED for one in outcomes.values()):
             await self._marks.flush()
 
     async def _submit(self, rows: list[Claimed], *, ambiguous: bool) -> dict[Claimed, SendResult]:
@@ -310,7 +309,7 @@ class Relay:
 
         A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
         """
-        if all(one.state is State.WAITING for one in outcomes.values()):
+        if all(one.state is RowState.WAITING for one in outcomes.values()):
             self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
         else:
             self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
@@ -318,14 +317,14 @@ class Relay:
     def _count(self, outcomes: dict[Claimed, SendResult]) -> None:
         """Count and log the outcomes."""
         counts = Counter(one.state for one in outcomes.values())
-        self.submitted += counts[State.SUBMITTED]
-        if counts[State.SUBMITTED]:
-            _log.info("tasks submitted", count=counts[State.SUBMITTED])
+        self.submitted += counts[RowState.SUBMITTED]
+        if counts[RowState.SUBMITTED]:
+            _log.info("tasks submitted", count=counts[RowState.SUBMITTED])
         changed.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
-        for row, outcome in outcomes.items() if counts[State.REFUSED] else ():
-            if outcome.state is State.REFUSED:
+        for row, outcome in outcomes.items() if counts[RowState.REFUSED] else ():
+            if outcome.state is RowState.REFUSED:
                 _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")
-        self._report(next((one.reason for one in outcomes.values() if one.state is State.WAITING), None))
+        self._report(next((one.reason for one in outcomes.values() if one.state is RowState.WAITING), None))
 
     def _report(self, reason: str | None) -> None:
         if reason not in {None, self._reason}:

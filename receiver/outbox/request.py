@@ -24,12 +24,12 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
-from receiver.outbox.after import after_of, blocked, without_keys
+from receiver.outbox.after import after_of, blocked
 from receiver.outbox.order import head_start_s
+from receiver.outbox.revocations import target, values_of
+from receiver.records.outbox.states import NO_QUEUE, without_keys
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
-NO_QUEUE: Final = ""
-"""The queue of a row that names none. It goes to the only queue that has a receiver in the database."""
 
 _LIMITS: Final = Limits()
 _ANY_QUEUE: Final = "0" * 32
@@ -106,6 +106,14 @@ def row_of(
     return blocked(row, after) if (after := after_of(key, awaited, any_end)) else row
 
 
+def revocation_of(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
+    """Return the parameters of the INSERT that revokes an App's task. Raises InvalidRequest."""
+    try:
+        return values_of(target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
+    except InvalidValue as error:
+        raise InvalidRequest(str(error)) from None
+
+
 def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:
     """Raise TypeError for an option that is not known."""
     if unknown := given.keys() - known.keys():
@@ -118,11 +126,6 @@ def task_in(request: str | bytes, queue_id: str) -> SubmitTask:
     text = _opening(queue_id or _ANY_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `row_of`; msgspec alone has no limit for nesting
     return _decode(text)
-
-
-def valid_time(value: datetime | str) -> datetime:
-    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time."""
-    return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone
 
 
 def _written(task: SubmitTask) -> bytes:

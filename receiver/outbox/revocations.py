@@ -1,19 +1,10 @@
-"""A revocation is a row that commits with its caller, and that a worker looks up before it calls a task. No I/O.
-
-A cancellation in Orbit would not do. It cannot join the caller's transaction, and Orbit may not have the task yet: it
-can be in the outbox, or be a retry or a later step of a chain.
-"""
+"""What a row of `receiver_revocations` names, and the INSERT that senders execute. No I/O."""
 
 from __future__ import annotations
 
 import hashlib
 from datetime import datetime
 from typing import Final, Literal, NamedTuple, TypeAlias
-
-from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_key
-from orbit.sdk.errors import InvalidRequest
-from receiver.outbox.request import queue_for
 
 Kind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
 """A termination also has a row of the last two kinds, so that a later revocation neither undoes nor renews it."""
@@ -53,14 +44,6 @@ def target(kind: Kind, text: str) -> Target:
     if len(text) > _TARGET_LENGTH:
         text = hashlib.sha256(text.encode()).hexdigest()
     return Target(kind, text)
-
-
-def values_for_key(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
-    """Return the parameters of `INSERT` for an App's task. Raises InvalidRequest."""
-    try:
-        return values_of(target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
-    except InvalidValue as error:
-        raise InvalidRequest(str(error)) from None
 
 
 def values_of(revoked: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:

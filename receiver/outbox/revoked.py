@@ -1,4 +1,4 @@
-"""Look up the revocations of tasks, with the receiver's connections. See `revocations`."""
+"""Look up the revocations of tasks, with the receiver's connections. See `receiver.records.revocations`."""
 
 from __future__ import annotations
 
@@ -8,11 +8,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
-from receiver.outbox import after
-from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.revocations import Revocation, Target
-from receiver.records.access import Rows, if_migrated, sql
-from receiver.records.revocations.statements import FIND
+from receiver.records.access import Rows
+from receiver.records.revocations.statements import revocations_of, written_at
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,15 +22,6 @@ if TYPE_CHECKING:
 CALL_S: Final = 5.0
 AGAIN_S: Final = 0.5
 _TASKS_AT_ONCE: Final = 64
-
-SENT_AT: Final = sql(
-    "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
-)
-# A row that is newer than its join's release only uses the same key again.
-BLOCKED_AT: Final = sql(
-    "SELECT MIN(blocked_at) FROM receiver_joins WHERE join_id IN ($ids) AND changed_at >= $written_at"
-)
-"""A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
 
 _log: Final = get_logger(__name__)
 
@@ -54,7 +43,6 @@ class Revoked:
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
         self._rows = Rows(lanes, {"queue_id": queue_id}, CALL_S)
-        self._queue_id = queue_id
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
         self._in_use = True
@@ -98,26 +86,14 @@ class Revoked:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
 
     async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
-        targets = {target for lookup in lookups for target in lookup.targets}
-        kinds, texts = sorted({one.kind for one in targets}), sorted({one.text for one in targets})
-        rows = await if_migrated(self._rows.fetch(FIND, kinds=kinds, targets=texts)) or []
-        self._in_use = bool(rows)
-        stored = [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in rows if kind]
-        return [await self._strongest(lookup, stored) for lookup in lookups]
+        stored = await revocations_of(self._rows, {target for lookup in lookups for target in lookup.targets})
+        self._in_use = stored is not None
+        return [await self._strongest(lookup, stored or []) for lookup in lookups]
 
     async def _strongest(self, lookup: Lookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
         own = [revocation for target, revocation in stored if target in lookup.targets]
         if not own:
             return None
-        sent_at = min(filter(None, (await self._written_at(lookup.key), lookup.sent_by)), default=None)
+        sent_at = min(filter(None, (await written_at(self._rows, lookup.key), lookup.sent_by)), default=None)
         meant = [one for one in own if one.covers(sent_at, lookup.reach_s)]
         return max(meant, key=lambda one: (one.terminate_signal is not None, one.revoked_at), default=None)
-
-    async def _written_at(self, key: str) -> datetime | None:
-        """Return when the application wrote the task with this key, or None if it has no row."""
-        ((created_at,),) = await self._rows.fetch(SENT_AT, key=key)
-        if created_at is None:
-            return None
-        ids = [after.join_id(key, queue_id) for queue_id in (self._queue_id, NO_QUEUE)]
-        found = await if_migrated(self._rows.fetch(BLOCKED_AT, ids=ids, written_at=valid_time(created_at)))
-        return valid_time((found and found[0][0]) or created_at)

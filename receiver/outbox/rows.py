@@ -8,16 +8,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import changed
-from receiver.outbox.claims import LEASE_S
 from receiver.outbox.order import lateness
-from receiver.outbox.outcome import State
 from receiver.outbox.replayed import is_held, is_unchecked
-from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.records.access import Rows, if_migrated, sql
-from receiver.records.event_sql import NOW
-from receiver.setup.binding import DATABASE_ID
+from receiver.records.event_sql import SELECT_SCOPES
+from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState, valid_time
+from receiver.records.outbox.transitions import DISCARD, RESUBMIT, RETRY
+from receiver.records.state import QUEUE_OF_EACH_RECEIVER, RECEIVED_QUEUES
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Sequence
@@ -37,29 +35,23 @@ ENTRY_COLUMNS: Final = ", ".join(
     name if name.endswith("_at") else f"CAST({name} AS BINARY)"
     for name in "operation_key state handler created_at task_id reason queue_id due_at chosen_queue_id".split()  # noqa: SIM905
 )
-_COUNTED: Final = "CAST(operation_key AS BINARY), created_at, due_at, CAST(reason AS BINARY) AS reason"
-_BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
-_CHANGE: Final = "receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
-_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
-_OPEN: Final = "state IN ('waiting', 'refused')"
-_EACH_RECEIVER: Final = f"receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}"
+_OF_STATE: Final = "FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
+_SELECT_SAMPLE: Final = (
+    "SELECT CAST(operation_key AS BINARY), created_at, due_at, CAST(reason AS BINARY) AS reason"
+    f" FROM receiver_outbox {_OF_STATE}"
+)
 
-RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM {_EACH_RECEIVER}")
-"""The queues of all receivers that have ever started on this database. The table has a few rows for each."""
-QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM {_EACH_RECEIVER}")
-"""A queue comes once for each name under which a receiver of it has started."""
 GROUPS: Final = sql(
     f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
 )
 SAMPLE: Final = sql(
     "SELECT created_at, due_at, reason FROM"
-    f" ((SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
+    f" (({_SELECT_SAMPLE} ORDER BY due_at LIMIT {MOST}) UNION"
     + "".join(
-        f" (SELECT {_COUNTED} FROM {_BY_STATE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1)"
-        " UNION"
+        f" ({_SELECT_SAMPLE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1) UNION"
         for days in range(1, 10)
     )
-    + f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
+    + f" ({_SELECT_SAMPLE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
 """Enough rows of a state and queue to count them up to MOST, and to find the one that is latest.
 
@@ -67,11 +59,11 @@ The index is ordered by `due_at`, which each step of priority moves a day back. 
 these days. A row that has failed goes to the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
-    f"SELECT {ENTRY_COLUMNS} FROM {_BY_STATE}"
+    f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_OF_STATE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
 )
-BEFORE_LATEST: Final = sql(f"SELECT due_at FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
+BEFORE_LATEST: Final = sql(f"SELECT due_at FROM receiver_outbox {_OF_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
 KEYED: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
 NAMES: Final = sql(
     "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
@@ -79,15 +71,10 @@ NAMES: Final = sql(
     f" FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}"
 )
 """Celery and `django.tasks` have handlers that serve many tasks. The label `task` then says which it is."""
-RETRY: Final = sql(
-    f"UPDATE IGNORE {_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
-    f" reason = NULL, chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
-    f" {_THESE} AND {_OPEN}"
+ANY_FOR_OTHER_QUEUE: Final = sql(
+    f"SELECT 1 FROM receiver_outbox WHERE state IN ('{RowState.WAITING}', '{RowState.BLOCKED}')"
+    " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
 )
-"""Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
-age after a person has decided to retry it. IGNORE lets a waiting row keep an impossible date."""
-DISCARD: Final = sql(f"UPDATE {_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
-RESUBMIT: Final = sql(f"UPDATE {_CHANGE}, state = 'waiting' {_THESE} AND state = 'submitted'")
 ANSWERED: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
@@ -96,7 +83,7 @@ UNANSWERED_KEYS: Final = sql(
     "SELECT GROUP_CONCAT(CAST(o.operation_key AS BINARY) SEPARATOR ' ')"
     " FROM receiver_outbox AS o FORCE INDEX (by_state) LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " ON v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
-    " WHERE o.state = 'submitted' AND o.queue_id = $of_queue AND o.due_at >= $since"
+    f" WHERE o.state = '{RowState.SUBMITTED}' AND o.queue_id = $of_queue AND o.due_at >= $since"
     " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND v.task_id IS NULL"
 )
 """One value costs the driver far less than a row for each key. The keys come in the order of the index."""
@@ -121,9 +108,14 @@ class Entry(NamedTuple):
         return self.chosen_queue_id or self.queue_id
 
 
-def entry_of(key: str, state: str, handler: str, created_at: datetime | str, *rest: Any) -> Entry:
-    """Return the entry with the values of `ENTRY_COLUMNS`, whose texts are decoded."""
+def entry_of(columns: Sequence[Any]) -> Entry:
+    """Return the entry with the values of `ENTRY_COLUMNS`."""
+    key, state, handler, created_at, *rest = _decoded(columns)
     return Entry(key, state, handler, valid_time(created_at), *rest)
+
+
+def _decoded(columns: Sequence[Any]) -> list[Any]:
+    return [value.decode(errors="replace") if isinstance(value, bytes) else value for value in columns]
 
 
 class Listed(NamedTuple):
@@ -173,8 +165,7 @@ class Outbox:
 
     async def now(self) -> datetime:
         """Return the time by the database's clock."""
-        found: datetime = (await self._rows.fetch(NOW))[0][0]
-        return found
+        return await self._rows.now()
 
     async def other_queues(self) -> set[str]:
         """Return the other queues that have a receiver in this database."""
@@ -182,7 +173,7 @@ class Outbox:
 
     async def receivers(self) -> list[str]:
         """Return the queue of each name under which a receiver has started on this database."""
-        return [queue_id for (queue_id,) in await if_migrated(self._rows.fetch(QUEUE_OF_EACH_RECEIVER)) or ()]
+        return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
 
     async def summary(self) -> Summary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""
@@ -192,9 +183,9 @@ class Outbox:
         refused: list[Entry] = []
         found, served = Summary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
         for state, queue_id in groups:
-            if state == State.REFUSED:
+            if state == RowState.REFUSED:
                 refused += await self._page(state, queue_id)
-            if state != State.WAITING:
+            if state != RowState.WAITING:
                 continue
             if sample := await self._fetch(SAMPLE, state=state, queue_id=queue_id):
                 found = found._replace(
@@ -211,7 +202,7 @@ class Outbox:
         )
 
     async def _behind_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        last = await self._fetch(BEFORE_LATEST, state=State.SUBMITTED.value, queue_id=queue_id, count=0)
+        last = await self._fetch(BEFORE_LATEST, state=RowState.SUBMITTED.value, queue_id=queue_id, count=0)
         sent_at = valid_time(last[0][0]) if last else datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
@@ -238,7 +229,7 @@ class Outbox:
 
     async def keyed(self, *keys: str) -> list[Entry]:
         """Return the rows with these keys."""
-        return [entry_of(*row) for row in await if_migrated(self._fetch(KEYED, keys=list(keys))) or ()]
+        return [entry_of(row) for row in await self._rows.fetch_if_migrated(KEYED, keys=list(keys))]
 
     async def own(self, entries: Sequence[Entry]) -> list[Entry]:
         """Leave out the rows about which the receiver of another queue must decide."""
@@ -247,7 +238,7 @@ class Outbox:
 
     async def pages(
         self,
-        *states: State,
+        *states: RowState,
         since: datetime | None = None,
         before: datetime | None = None,
         queues: Collection[str] | None = None,
@@ -271,7 +262,7 @@ class Outbox:
     ) -> list[Entry]:
         at, key = after or (None, "")
         place: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
-        return [entry_of(*row) for row in await self._fetch(PAGE, state=state, queue_id=queue_id, **place)]
+        return [entry_of(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)]
 
     async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
         """Make rows due. Return their number."""
@@ -303,7 +294,7 @@ class Outbox:
             ((text,),) = await self._fetch(UNANSWERED_KEYS, queue_id=self._queue_id, of_queue=of_queue, **given)
             keys = [key for key in (text or "").split() if key.isascii()]
             entries = await self.keyed(*keys[:: -(1 + len(keys) // most)])
-            found += [one for one in entries if one.queue_id == of_queue and one.state == State.SUBMITTED]
+            found += [one for one in entries if one.queue_id == of_queue and one.state == RowState.SUBMITTED]
         return found
 
     async def start_of_latest(self, count: int) -> datetime | None:
@@ -313,7 +304,7 @@ class Outbox:
         """
         times = []
         for queue_id in (self._queue_id, NO_QUEUE):
-            reading = self._fetch(BEFORE_LATEST, state=State.SUBMITTED.value, queue_id=queue_id, count=count)
+            reading = self._fetch(BEFORE_LATEST, state=RowState.SUBMITTED.value, queue_id=queue_id, count=count)
             times += [valid_time(at) for (at,) in await if_migrated(reading) or ()]
         return max(times, default=None)
 
@@ -321,7 +312,7 @@ class Outbox:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""
         async for answered, _ in self._submitted(before):
             yield answered
-        async for page in self.pages(State.DISCARDED, before=before):
+        async for page in self.pages(RowState.DISCARDED, before=before):
             yield await self.own(page)
 
     async def _submitted(
@@ -332,7 +323,7 @@ class Outbox:
         A result counts under any receiver name.
         """
         names = await self.names()
-        async for page in self.pages(State.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
+        async for page in self.pages(RowState.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             mine = [one for one in page if one.queue == self._queue_id]
             ids = [one.task_id for one in mine]
             found = {
@@ -348,8 +339,7 @@ class Outbox:
         return await if_migrated(self._fetch(GROUPS)) or []
 
     async def _fetch(self, statement: Statement, **given: Parameter) -> list[list[Any]]:
-        rows = await self._rows.fetch(statement, **given)
-        return [[one.decode(errors="replace") if isinstance(one, bytes) else one for one in row] for row in rows]
+        return [_decoded(row) for row in await self._rows.fetch(statement, **given)]
 
     async def _change(self, statement: Statement, entries: Sequence[Entry], **more: Parameter) -> int:
         count = 0

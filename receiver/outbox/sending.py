@@ -13,10 +13,12 @@ from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
-from receiver.outbox.keys import DIGEST_LABEL, is_derived
-from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, SendResult, State, outcome_of
-from receiver.outbox.replayed import DJANGO_TASK
+from receiver.outbox.claims import SendResult
+from receiver.outbox.keys import DJANGO_TASK, is_derived
+from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, outcome_of
 from receiver.outbox.request import task_in
+from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -76,7 +78,7 @@ class Sender:
         try:
             until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
-            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
+            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=RowState.WAITING))
         tasks: _Tasks = {}
         for row in rows:
             if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
@@ -105,7 +107,7 @@ class Sender:
             if offers:
                 await asyncio.wait(offers.values(), timeout=OFFER_S)
         ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
-        return {row: SendResult(State.SUBMITTED, task_id=task_id) for row, task_id in ids.items() if task_id}
+        return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in ids.items() if task_id}
 
     async def _by_http(self, tasks: _Tasks) -> dict[Claimed, SendResult]:
         outcomes = {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import warnings
 import weakref
@@ -10,20 +9,7 @@ from contextvars import ContextVar
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from sqlalchemy import (
-    Engine,
-    Insert,
-    Integer,
-    String,
-    TextClause,
-    TypeDecorator,
-    bindparam,
-    event,
-    func,
-    literal_column,
-    null,
-    type_coerce,
-)
+from sqlalchemy import Engine, TextClause, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
@@ -33,21 +19,20 @@ from receiver.handler.current import BEFORE_TASK, CURRENT
 from receiver.handler.guard import NotAllowed
 from receiver.outbox import after
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import BY_CONTENT, BY_DIGEST, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
-from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
+from receiver.records.outbox.core import TaskInsert, core_insert, with_colons
 from receiver.records.outbox.errors import outbox_advice
-from receiver.records.schema import receiver_outbox
+from receiver.records.outbox.inserts import query_for_keys
+from receiver.records.outbox.progress import query
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
-    from sqlalchemy import BindParameter, ColumnElement
     from sqlalchemy.engine import ExceptionContext
 
     from receiver.handler.transaction import CallScope
-    from receiver.outbox.insert import Write
     from receiver.outbox.request import Options
+    from receiver.records.outbox.inserts import Write
 
 NOT_EXECUTED: Final = (
     "outbox.task() or statement() made a statement that was never executed: pass it to execute() of SQLAlchemy or of"
@@ -61,19 +46,6 @@ _NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest t
 _log: Final = get_logger(__name__)
 
 
-class TaskInsert(Insert):
-    """The INSERT of a task, which has the task's `key`.
-
-    It ends with a text in the place of ON DUPLICATE KEY UPDATE. With SQLAlchemy's own clause for that, version 2.0
-    would compile the statement again for each task.
-    """
-
-    inherit_cache = True
-    key: str
-    awaited: tuple[Sequence[str], str] = ((), "")
-    """The keys of the tasks that it waits for, and its queue."""
-
-
 class _Query(TextClause):
     inherit_cache = True
 
@@ -82,44 +54,8 @@ class _Before(TextClause):
     inherit_cache = True
 
 
-def _named(text: str) -> str:
-    """Write the driver's parameters as SQLAlchemy's."""
-    return re.sub(r"%\((\w+)\)s", r":\1", text)
-
-
-_BY_CONTENT: Final = TextClause(BY_CONTENT)
-_BY_EITHER_CONTENT: Final = TextClause(_named(BY_EITHER_CONTENT))
-_BY_PAYLOAD: Final = TextClause(_named(BY_PAYLOAD))
-_BY_DIGEST: Final = TextClause(_named(BY_DIGEST))
-PROGRESS: Final = _Query(_named(query()))
+PROGRESS: Final = _Query(with_colons(query()))
 """Its parameters are `progress.parameters`."""
-
-
-class _Hex(TypeDecorator[str]):
-    """A parameter in hexadecimal digits. As a type, UNHEX is only built when the statement is compiled."""
-
-    impl = String
-    cache_ok = True
-
-    def bind_expression(self, bindparam: BindParameter[str]) -> ColumnElement[str]:
-        return func.unhex(bindparam)
-
-
-class _SecondsAgo(TypeDecorator[int]):
-    """A time, given as the seconds before the database's clock. It is a type for the same reason."""
-
-    impl = Integer
-    cache_ok = True
-
-    def bind_expression(self, bindparam: BindParameter[int]) -> ColumnElement[int]:
-        return func.timestampadd(literal_column("SECOND"), -type_coerce(bindparam, Integer), _NOW)
-
-
-_HEX: Final = _Hex()
-_SECONDS_AGO: Final = _SecondsAgo()
-_NOW: Final = func.utc_timestamp(literal_column("6"))
-_SHARED: Final = TaskInsert(receiver_outbox).values(state=literal_column("'waiting'"), reason=null(), created_at=_NOW)
-"""The part of the INSERT that all tasks share."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -150,17 +86,7 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.at_end.append(partial(request.require, call))
-    earlier = row.pop("earlier_sha256", None)
-    if compared := {name: row.pop(name) for name in PAYLOAD_PARAMETERS if name in row}:
-        if_known = _BY_PAYLOAD.bindparams(**compared)
-    elif digests := row.pop("digests_hex", None):
-        if_known = _BY_DIGEST.bindparams(digests_hex=digests)
-    else:
-        if_known = _BY_EITHER_CONTENT.bindparams(earlier_sha256=earlier) if earlier else _BY_CONTENT
-    due_at = bindparam("head_start_s", row.pop("head_start_s"), type_=_SECONDS_AGO)
-    insert = _SHARED.values(**row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
-    # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
-    insert._post_values_clause = if_known  # noqa: SLF001
+    insert = core_insert(row, request.take)
     insert.key, insert.awaited = row["operation_key"], awaited
     return insert
 
@@ -168,7 +94,9 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
 def statement_before(write: Write) -> TextClause:
     """Return a statement that goes before a task's INSERT. A session chooses its engine as it does for the task."""
     sql, values = write
-    return _Before(_named(sql)).bindparams(**{name: value for name, value in values.items() if f"%({name})s" in sql})
+    return _Before(with_colons(sql)).bindparams(
+        **{name: value for name, value in values.items() if f"%({name})s" in sql}
+    )
 
 
 class _Request:
@@ -238,7 +166,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 def _require_awaited(cursor: Any, _text: str, _values: object, context: Any) -> None:
     """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
     if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited[0]:
-        cursor.execute(after.query_for(*insert.awaited))
+        cursor.execute(query_for_keys(*insert.awaited))
         after.require_found(insert.awaited[0], cursor.fetchall())
 
 

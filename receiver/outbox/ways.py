@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from receiver.outbox.activity import STANDBY_S
-from receiver.outbox.request import NO_QUEUE
+from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence, Set

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.app import exactly_once
-from receiver.outbox.insert import by_payload, insert_for
+from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of
 from receiver.records.access import named
+from receiver.records.outbox.inserts import insert_for
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

@@ -23,6 +23,7 @@ from receiver.outbox import successors
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of
 from receiver.outbox.statement import statement_before, statement_of
+from receiver.records.outbox.transitions import FOLLOW_TEXT
 from receiver.records.quarantine import MOST
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
             labels.setdefault(successors.LABEL, event.key)
         about = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
-        await tx.execute(statement_before((successors.FOLLOW, {**about, "reason": reason, "is_final": False})))
+        await tx.execute(statement_before((FOLLOW_TEXT, {**about, "reason": reason, "is_final": False})))
     # As it was stored, because decoding can change a value, and a label says what null means.
     await tx.execute(task.statement(Raw(payload), labels=labels))
 

@@ -14,5 +14,6 @@ fence                 the row that shows a restore
 control               the commands and replies of Celery's remote control
 beat/                 who runs Celery's scheduler, and its entries
 revocations/          the tasks that an application has cancelled
+testing               the SQL for the tests of applications
 outbox/               the tasks that an application has committed
 """

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted, StatementFailed
 from orbit.mysql.statement import Parameter, Statement, with_names
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 T = TypeVar("T")
-Write: TypeAlias = "tuple[str, Mapping[str, Any]]"
-"""A statement for any driver, with its values. Senders import this only for type checkers."""
 
 LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 

@@ -22,6 +22,8 @@ _NEXT: Final = "$scope AND event_id > $after ORDER BY event_id LIMIT $most"
 _ROW: Final = "event_id, event, event_sha256, applied, accepted_at"
 _SMALL_ROW: Final = "event_id, IF(LENGTH(event) > $large, NULL, event), event_sha256, applied"
 
+SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
+"""List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} {_THESE}")
 AMONG: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE}")

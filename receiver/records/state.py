@@ -6,6 +6,7 @@ writes a value defines its name and its encoding.
 The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
 decides the order of the locks. A transaction that stores events reads its values without a lock.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -27,6 +28,10 @@ if TYPE_CHECKING:
 CALL_S: Final = 10.0
 """The time limit for a short call to the database outside the transaction that stores events."""
 
+OWNER: Final = ""
+"""The `consumer_name` of the values that belong to no single receiver name."""
+DATABASE_ID: Final = "database_id"
+"""Each receiver writes this value at its first start, so its rows also tell who uses the database."""
 _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
 """The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
@@ -46,6 +51,11 @@ _NAMED_LIKE: Final = sql(
     "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
     " ORDER BY name LIMIT $most"
 )
+RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
+"""The queues of all receivers that have ever started on this database. The table has a few rows for each."""
+QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
+"""A queue comes once for each name under which a receiver of it has started."""
+FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM receiver_state WHERE name = '{DATABASE_ID}' AND queue_id <> $queue_id")
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"

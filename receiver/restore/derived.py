@@ -15,11 +15,13 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.outbox import changed, claims
-from receiver.outbox.outcome import State
-from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked, same_arguments
-from receiver.outbox.request import NO_QUEUE, task_in
+from receiver.outbox.keys import same_arguments
+from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
+from receiver.outbox.request import task_in
 from receiver.outbox.rows import Outbox
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import Rows, if_migrated
+from receiver.records.outbox.states import NO_QUEUE, RowState
+from receiver.records.outbox.transitions import CHOOSE_QUEUE, LEAVE_TO_OPERATOR, MARK_SUBMITTED
 from receiver.records.state import CALL_S
 from receiver.restore import chords
 
@@ -33,11 +35,6 @@ if TYPE_CHECKING:
 AT_ONCE: Final = 50
 """So many tasks are compared at a time. Each has its two payloads in memory."""
 PATIENCE_S: Final = 30.0
-
-_UPDATE: Final = "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET"
-_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
-_CHOOSE: Final = sql(f"{_UPDATE} chosen_queue_id = $own {_THESE} AND queue_id = ''")
-_HOLD: Final = sql(f"{_UPDATE} reason = REPLACE(reason, $unchecked, $why) {_THESE} AND state = 'refused'")
 
 
 class Compared(NamedTuple):
@@ -54,7 +51,7 @@ async def compare_derived(client: OrbitClient, lanes: LanePool) -> Compared:
     """
     own = client.credentials.queue_id
     held = others = 0
-    async for page in Outbox(lanes, own).pages(State.REFUSED):
+    async for page in Outbox(lanes, own).pages(RowState.REFUSED):
         # Only the credential of another queue can ask for that queue's tasks.
         keys = [one.key for one in page if is_unchecked(one.reason) and one.queue_id in {own, NO_QUEUE}]
         for start in range(0, len(keys), AT_ONCE):
@@ -83,13 +80,13 @@ async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Se
     async def record(transaction: Transaction) -> None:
         if unknown:
             await transaction.execute(
-                _HOLD, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": why}
+                LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": why}
             )
         if known:
             these = {"queue_id": queue_id, "keys": list(known)}
-            await transaction.execute(_CHOOSE, {**these, "own": own})
+            await transaction.execute(CHOOSE_QUEUE, {**these, "own": own})
             await transaction.execute(
-                claims.MARK_SUBMITTED, {**these, "chosen": None, "task_ids": [one.task_id for one in known.values()]}
+                MARK_SUBMITTED, {**these, "chosen": None, "task_ids": [one.task_id for one in known.values()]}
             )
         await changed.note(transaction, own, others)
 

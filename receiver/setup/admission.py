@@ -16,6 +16,7 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.inbox.outcome import InvalidEvent
 from receiver.records import state
+from receiver.records.state import OWNER
 from receiver.setup import names
 from receiver.setup.binding import HANDLER, identify
 
@@ -115,7 +116,7 @@ class Admission:
         settings, name = self._settings, self._settings.consumer_name
         of_names = names.PREFIX + settings.subscription_id
         asked = {
-            "owners": [name, names.OWNER, *self.earlier_names],
+            "owners": [name, OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],
             "names": [HANDLER, state.TASKS_PRUNED_UNTIL, of_names],
         }
@@ -123,7 +124,7 @@ class Admission:
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
-        if text := notes.get((names.OWNER, of_names)):
+        if text := notes.get((OWNER, of_names)):
             now = msgspec.json.decode(text, type=names.Names)
             if now.current != name or not set(now.others) <= set(self.earlier_names):
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient, Subscription
     from receiver.settings import ConsumeSettings, Settings
 
-DATABASE_ID: Final = "database_id"
 HANDLER: Final = "handler"
 REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
 NAME_HANDLER: Final = (
@@ -104,7 +103,7 @@ async def identify(transaction: Transaction, settings: Settings) -> Database:
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.obstacle(transaction):
         return Database(location, unusable=unusable)
-    database_id = await state.read(transaction, settings.scope, DATABASE_ID)
+    database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
     handler = await state.read(transaction, settings.scope, HANDLER) == "true"
     return Database(location, database_id, handler, embedded=await mode.embedded_queue(transaction) is not None)
 
@@ -209,7 +208,7 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
     """Store `proposed_id` unless the database has an id, and `handler` unless it is None. Return the database's id."""
 
     async def work(transaction: Transaction) -> str:
-        stored = await state.setdefault(transaction, settings.scope, DATABASE_ID, proposed_id)
+        stored = await state.setdefault(transaction, settings.scope, state.DATABASE_ID, proposed_id)
         if handler is not None:
             await state.write(transaction, settings.scope, HANDLER, "true" if handler else "false")
         return stored

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import Subscription
 
-OWNER: Final = ""
-"""The `consumer_name` of the rows in `receiver_state` that hold the names. They belong to no single receiver name."""
 PREFIX: Final = "names:"
 _SUBSCRIPTIONS_MOST: Final = 1000
 
@@ -40,7 +38,9 @@ class Names(msgspec.Struct, frozen=True):
 
 async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
     """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
-    notes = await state.with_prefix(lane, {"consumer_name": OWNER, "queue_id": queue_id}, PREFIX, _SUBSCRIPTIONS_MOST)
+    notes = await state.with_prefix(
+        lane, {"consumer_name": state.OWNER, "queue_id": queue_id}, PREFIX, _SUBSCRIPTIONS_MOST
+    )
     return {note.name.removeprefix(PREFIX): msgspec.json.decode(note.value, type=Names) for note in notes}
 
 
@@ -60,7 +60,7 @@ async def names_of(
 
 async def record(transaction: Transaction, queue_id: str, subscription_id: str, names: Names) -> None:
     """Store the names of a subscription."""
-    scope = {"consumer_name": OWNER, "queue_id": queue_id}
+    scope = {"consumer_name": state.OWNER, "queue_id": queue_id}
     await state.write(transaction, scope, PREFIX + subscription_id, msgspec.json.encode(names).decode())
 
 

@@ -15,6 +15,7 @@ from receiver.inbox import statements as sql
 from receiver.inbox.outcome import EventRefused
 from receiver.inbox.record import record_of
 from receiver.inbox.store import CALL_S, Store
+from receiver.records.event_sql import SELECT_SCOPES
 from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
 
 if TYPE_CHECKING:
@@ -148,7 +149,7 @@ class Probe:
 
         Raises NotCommitted. Safe to cancel.
         """
-        rows = await self.lane.read(lambda tx: tx.fetch(sql.SELECT_SCOPES), budget_s=CALL_S)
+        rows = await self.lane.read(lambda tx: tx.fetch(SELECT_SCOPES), budget_s=CALL_S)
         names = {name for name, queue_id in rows if queue_id == self.store.scope["queue_id"]}
         return [] if self.store.scope["consumer_name"] in names else sorted(names)
 

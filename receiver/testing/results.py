@@ -27,6 +27,7 @@ from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import CALL_S, Store
 from receiver.outbox.request import task_in
 from receiver.records.access import Rows, sql
+from receiver.records.testing import WRITTEN
 from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
 
@@ -37,10 +38,6 @@ if TYPE_CHECKING:
 QUEUE_ID: Final = "1" * 32
 
 _TYPES: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
-_SUBMITTED: Final = sql(
-    "SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> 'discarded'"
-    " ORDER BY created_at, operation_key LIMIT 100000"
-)
 
 
 class Submitted(NamedTuple):
@@ -139,13 +136,13 @@ async def submitted(*, dsn: str | None = None) -> list[Submitted]:
     The only default of `dsn` is Django's test database. Safe to cancel.
     """
     async with Lane(DSN.parse(dsn or await dsn_of_async_tests(), source="dsn"), name="receiver-testing") as lane:
-        return [_submitted(*row) for row in await Rows(lane, {}, CALL_S).fetch(_SUBMITTED)]
+        return [_submitted(*row) for row in await Rows(lane, {}, CALL_S).fetch(sql(WRITTEN))]
 
 
 def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
     """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
     if dsn is None:
-        return [_submitted(*row) for row in rows_of_tests(_SUBMITTED.text)]
+        return [_submitted(*row) for row in rows_of_tests(WRITTEN)]
     return asyncio.run(submitted(dsn=dsn))
 
 

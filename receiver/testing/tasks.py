@@ -31,12 +31,13 @@ from receiver.flows.checks import Checks
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
-from receiver.outbox.claims import MARK_SUBMITTED
-from receiver.outbox.request import task_in, valid_time
+from receiver.outbox.request import task_in
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
 from receiver.records.access import Rows, sql
+from receiver.records.outbox.transitions import MARK_SUBMITTED
+from receiver.records.testing import WAITING, WITH_AFTER
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:
@@ -51,15 +52,6 @@ if TYPE_CHECKING:
 _LIMITS: Final = Limits()
 _DELIVERIES: Final = 1000
 """A task may retry without end, but a test must end."""
-_WAITING: Final = sql(
-    "SELECT operation_key, queue_id, request, created_at FROM receiver_outbox WHERE state = 'waiting'"
-    " ORDER BY due_at, operation_key LIMIT 100000"
-)
-_WITH_AFTER: Final = sql(
-    "SELECT operation_key, queue_id FROM receiver_outbox WHERE state = 'blocked'"
-    " AND due_at < UTC_TIMESTAMP() + INTERVAL 1 YEAR LIMIT 100000"
-)
-"""The check of a chord's row is never due."""
 
 
 class TaskFailed(Exception):
@@ -139,11 +131,10 @@ def run_tasks_sync(
 
 async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
-    for key, queue_id in await Rows(lane, {}, CALL_S).fetch(_WITH_AFTER):
+    for key, queue_id in await Rows(lane, {}, CALL_S).fetch(sql(WITH_AFTER)):
         await Checks(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
-    rows = await Rows(lane, {}, CALL_S).fetch(_WAITING)
-    rows = sorted(rows, key=lambda row: valid_time(row[3]))
-    tasks = [(key, queue_id, task_in(request, queue_id)) for key, queue_id, request, _ in rows]
+    rows = await Rows(lane, {}, CALL_S).fetch(sql(WAITING))
+    tasks = [(key, queue_id, task_in(request, queue_id)) for key, request, queue_id in rows]
     tasks.sort(key=lambda one: -one[2].priority)
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
 

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.config.logins import load_dsn
 from receiver.outbox.alone import single_connection
-from receiver.outbox.insert import insert_for
 from receiver.outbox.outages import is_outage
+from receiver.records.outbox.inserts import insert_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from receiver.outbox.insert import Write
     from receiver.records.beat.entries import Writer
+    from receiver.records.outbox.inserts import Write
 
 SILENCE_S: Final = 10
 """MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""

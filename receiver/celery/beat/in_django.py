@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.celery.beat.committing import Run
-    from receiver.outbox.insert import Write
     from receiver.records.beat.entries import Row, Writer
+    from receiver.records.outbox.inserts import Write
 
 _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 

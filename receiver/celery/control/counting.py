@@ -3,7 +3,6 @@
 Most of them wait in Orbit, for which a sender has no credentials, so it asks a worker by remote control. If none
 answers, the outbox tells which tasks have no result. Without a worker, none of those is running.
 """
-# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -21,8 +20,11 @@ from receiver.celery.messages.conversion import CARRIER, LARGE, PAYLOAD_VERSION
 from receiver.celery.sending.alone import own_connections
 from receiver.celery.sending.refused import NotOffered
 from receiver.django.installed import django_settings, is_configured
-from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
-from receiver.outbox.rows import RECEIVED_QUEUES
+from receiver.outbox.request import QUEUE_VARIABLE, queue_for
+from receiver.records.outbox.counts import NOT_RELAYED, WITHOUT_RESULT
+from receiver.records.outbox.states import NO_QUEUE
+from receiver.records.state import RECEIVED_QUEUES
+from receiver.records.view_sql import SCOPES
 
 if TYPE_CHECKING:
     from orbit.protocol.http.due import DueTasks
@@ -33,28 +35,6 @@ COMMAND: Final = "outbox_count_waiting"
 """The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
 ANSWER_S: Final = 2.0
 _LOOK_AGAIN_S: Final = 0.1
-_ROWS: Final = 10_000
-"""The count looks at so many rows of each state, as Orbit's does for each kind of task."""
-
-_IS_DUE_IN_QUEUE: Final = (
-    "IF(JSON_VALID(request), CAST(request->>'$.payload.queue' AS BINARY) = UNHEX(%(name_hex)s)"
-    f" AND CAST(request->>'$.payload_version' AS BINARY) = '{PAYLOAD_VERSION}'"
-    " AND IFNULL(CAST(LEFT(request->>'$.not_before', 19) AS DATETIME) <= UTC_TIMESTAMP(), TRUE), FALSE)"
-)
-_BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE queue_id = %(queue_id)s AND state"
-_NOT_RELAYED: Final = (
-    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM {_BY_STATE} = 'waiting'"
-    f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
-    " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
-)
-_NAMES: Final = "SELECT DISTINCT consumer_name FROM receiver_task_views"
-_WITHOUT_RESULT: Final = (
-    "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
-    " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
-    " AND ended.queue_id = IFNULL(receiver_outbox.chosen_queue_id, receiver_outbox.queue_id)),"
-    f" FALSE, {_IS_DUE_IN_QUEUE}) AS counts FROM {_BY_STATE} = 'submitted'"
-    f" ORDER BY due_at DESC LIMIT {_ROWS}) AS newest WHERE counts"
-)
 
 
 class NotCounted(OperationalError, OSError):  # type: ignore[misc]  # - kombu ships no types
@@ -91,7 +71,7 @@ def _not_relayed_soon(name: str, queue_id: str) -> int:
     begun = time.monotonic()
     while True:
         waited_s = time.monotonic() - begun
-        rows = _count_rows(_NOT_RELAYED, name, queue_id, age_us=int(waited_s * 1e6))
+        rows = _count_rows(NOT_RELAYED, name, queue_id, age_us=int(waited_s * 1e6))
         if not rows or waited_s >= ANSWER_S / 2:
             return rows
         time.sleep(_LOOK_AGAIN_S)
@@ -117,9 +97,9 @@ def _ask_worker(name: str) -> int | None:
 
 def _count_without_worker(name: str) -> int:
     queue_id = _queue_id()
-    names = [one for (one,) in _fetch(_NAMES)] or [""]
-    in_orbit = _count_rows(_WITHOUT_RESULT, name, queue_id, names=names)
-    return in_orbit + _count_rows(_NOT_RELAYED, name, queue_id, age_us=0)
+    names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
+    in_orbit = _count_rows(WITHOUT_RESULT, name, queue_id, names=names)
+    return in_orbit + _count_rows(NOT_RELAYED, name, queue_id, age_us=0)
 
 
 def _queue_id() -> str:

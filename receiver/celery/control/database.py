@@ -23,9 +23,10 @@ from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import alias, django_settings, is_configured
 from receiver.outbox.alone import single_connection
-from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
-from receiver.outbox.rows import RECEIVED_QUEUES
+from receiver.outbox.request import QUEUE_VARIABLE, queue_for
 from receiver.records import control as table
+from receiver.records.outbox.states import NO_QUEUE
+from receiver.records.state import RECEIVED_QUEUES
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator

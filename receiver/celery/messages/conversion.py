@@ -27,8 +27,9 @@ from receiver.celery.messages import encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
 from receiver.encryption.cipher import digests_of
 from receiver.encryption.messages import ciphertext_in, decrypted
-from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
+from receiver.outbox.keys import DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
+from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = exactly_once.CELERY
 CARRIER: Final = "celery.other-queue"

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from receiver.celery.messages.conversion import Message
-    from receiver.outbox.insert import Write
     from receiver.outbox.request import Options
+    from receiver.records.outbox.inserts import Write
 
 MISSING: Final = "MESSAGE_MISSING"
 """The code of a task whose rows are gone or damaged."""

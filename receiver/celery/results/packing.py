@@ -24,7 +24,7 @@ from receiver.records.results import rows as results
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Submission
     from receiver.celery.sending.collecting import Collector, Rows
-    from receiver.outbox.insert import Write
+    from receiver.records.outbox.inserts import Write
 
 CARRIED: Final = "CARRIED"
 """The `state` in the `end` of a task that carries a part of another one's end."""

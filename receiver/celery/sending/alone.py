@@ -19,7 +19,7 @@ from receiver.django.installed import alias, is_configured
 
 if TYPE_CHECKING:
     from receiver.outbox.connections import OwnConnections
-    from receiver.outbox.insert import Write
+    from receiver.records.outbox.inserts import Write
 
 _IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from receiver.celery.messages.conversion import Submission
     from receiver.flows.end import Member, State
-    from receiver.outbox.insert import Write
+    from receiver.records.outbox.inserts import Write
 
 Rows: TypeAlias = "tuple[dict[str, Any], list[Write]]"
 """A task's row for the outbox, and the statements that store its message if that is large."""

@@ -19,7 +19,7 @@ from receiver.outbox.statement import statement_before, statement_of
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.outbox.insert import Write
+    from receiver.records.outbox.inserts import Write
 
 
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:

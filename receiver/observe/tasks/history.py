@@ -20,8 +20,8 @@ from receiver.observe.find import told_by
 from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
 from receiver.observe.tasks.state import Place, is_replaced, without_outcome
 from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
-from receiver.outbox.outcome import State as Sending
 from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.outbox.states import RowState
 from receiver.records.results.rows import stored_id
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ async def _by_celery_id(reader: Reader, text: str) -> Task | None:
 async def _by_key(reader: Reader, text: str) -> Task | None:
     if not _is_key(text):
         return None
-    if rows := [one for one in await reader.outbox.keyed([text]) if one.entry.state != Sending.SUBMITTED]:
+    if rows := [one for one in await reader.outbox.keyed([text]) if one.entry.state != RowState.SUBMITTED]:
         return (await reader.of_unsent(rows[:1]))[0]
     if runs := await _runs_with_key(reader, text):
         return await _one(reader, runs[-1].task_id)

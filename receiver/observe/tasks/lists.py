@@ -26,8 +26,7 @@ from receiver.inbox.attempts import RETRYING
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, Place, State, is_replaced
-from receiver.outbox.outcome import State as Sending
-from receiver.outbox.request import valid_time
+from receiver.records.outbox.states import RowState, valid_time
 from receiver.records.quarantine import MOST as QUARANTINED_MOST
 from receiver.records.quarantine import State as Keeping
 
@@ -52,12 +51,12 @@ _IN_ORBIT: Final[Mapping[State, Mapping[str, Any]]] = {
     State.NEEDS_REVIEW: {"states": [TaskState.NEEDS_REVIEW]},
     State.CANCELLED: {"states": [TaskState.CANCELLED]},
 }
-_IN_OUTBOX: Final[Mapping[State | None, tuple[Sending, ...]]] = {
-    None: (Sending.WAITING, Sending.BLOCKED, Sending.REFUSED, Sending.DISCARDED),
-    State.SCHEDULED: (Sending.WAITING,),
-    State.WAITING: (Sending.WAITING, Sending.BLOCKED),
-    State.FAILED: (Sending.REFUSED,),
-    State.CANCELLED: (Sending.DISCARDED,),
+_IN_OUTBOX: Final[Mapping[State | None, tuple[RowState, ...]]] = {
+    None: (RowState.WAITING, RowState.BLOCKED, RowState.REFUSED, RowState.DISCARDED),
+    State.SCHEDULED: (RowState.WAITING,),
+    State.WAITING: (RowState.WAITING, RowState.BLOCKED),
+    State.FAILED: (RowState.REFUSED,),
+    State.CANCELLED: (RowState.DISCARDED,),
 }
 _UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
 _WITH_RESULTS: Final[Mapping[State, Mapping[str, Any]]] = {
@@ -213,7 +212,7 @@ def _sources(reader: Reader, wanted: Filter) -> dict[str, _Source]:
         return {"held": partial(_held, reader)}
     sources: dict[str, _Source] = {}
     if wanted.place in {None, Place.OUTBOX}:
-        states = [one for one in _IN_OUTBOX.get(wanted.state, ()) if wanted.flows in {None, one is Sending.BLOCKED}]
+        states = [one for one in _IN_OUTBOX.get(wanted.state, ()) if wanted.flows in {None, one is RowState.BLOCKED}]
         for state in states:
             for number, queue_id in enumerate(reader.outbox.queue_ids):
                 sources[f"{state}{number}"] = partial(_unsent, reader, state, queue_id)
@@ -268,7 +267,7 @@ async def _in_orbit(reader: Reader, conditions: Mapping[str, Any], home: str | N
     return _Batch(found, page.next or None)
 
 
-async def _unsent(reader: Reader, state: Sending, queue_id: str, at: str, most: int) -> _Batch:
+async def _unsent(reader: Reader, state: RowState, queue_id: str, at: str, most: int) -> _Batch:
     rows = await reader.outbox.page(state, queue_id, _pair_in(at), most)
     own = [one for one in rows if one.entry.queue in reader.outbox.queue_ids and not one.is_machinery]
     tasks = await reader.of_unsent(own)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import msgspec
@@ -21,13 +21,13 @@ from receiver.observe.find import Told
 from receiver.observe.tasks.queues import Kind, Queues
 from receiver.observe.tasks.state import Facts, Status, status_for
 from receiver.observe.tasks.unsent import UnsentTasks
-from receiver.outbox.outcome import State as Sending
-from receiver.outbox.revocations import Target, target
+from receiver.outbox.revocations import Revocation, Target, target
 from receiver.quarantine.rows import Quarantine
 from receiver.records import view_sql
 from receiver.records.access import Rows
-from receiver.records.event_sql import NOW
+from receiver.records.outbox.states import RowState
 from receiver.records.queries import Queries
+from receiver.records.revocations.statements import revocations_of
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ DELIVERY: Final = "delivery:"
 REFS: Final = (RUN, KEY, DELIVERY)
 """The beginnings of a task's `ref`."""
 
-_REVOCATION_REACH: Final = timedelta(hours=3)
+_REVOCATION_REACH_S: Final = 3 * 3600
 """Celery's default for how long a revoked id stays revoked."""
 
 
@@ -123,7 +123,7 @@ class Reader:
     @classmethod
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
-        ((now,),) = await Rows(lanes, {}, ANSWER_S).fetch(NOW)
+        now = await Rows(lanes, {}, ANSWER_S).now()
         if (workers := await unless_older(client.list_workers())) is None:
             raise OrbitTooOld
         page = await client.list_queues()
@@ -142,10 +142,10 @@ class Reader:
         """Return those of the tasks that still exist. A row of the outbox can have become a run in Orbit since."""
         ids, keys, deliveries = ([one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REFS)
         rows = await self.outbox.keyed(keys)
-        sent = [one.entry.task_id for one in rows if one.entry.state == Sending.SUBMITTED and one.entry.task_id]
+        sent = [one.entry.task_id for one in rows if one.entry.state == RowState.SUBMITTED and one.entry.task_id]
         return [
             *await self.of_runs(await self.runs(list(dict.fromkeys([*ids, *sent])))),
-            *await self.of_unsent([one for one in rows if one.entry.state != Sending.SUBMITTED]),
+            *await self.of_unsent([one for one in rows if one.entry.state != RowState.SUBMITTED]),
             *await self.of_refusals(await self.quarantine.unstored(deliveries)),
         ]
 
@@ -159,7 +159,7 @@ class Reader:
         stored_versions = {task_id: version for task_id, version, *_ in views}
         sent = [_sent_in_orbit(one) for one in runs]
         waiting = [what.target for what, one in zip(sent, runs, strict=True) if one.task.state is TaskState.WAITING]
-        revoked_at = await self.outbox.revoked_at(waiting)
+        revocations = await revocations_of(self._rows, waiting) or []
         tasks = []
         for what, run in zip(sent, runs, strict=True):
             task_id, created_at = run.task.task_id, parse_time(run.task.created_at, "created_at")
@@ -168,7 +168,7 @@ class Reader:
                 run=run,
                 refusal=refusal,
                 is_stored=refusal is None and stored_versions.get(task_id, 0) >= int(run.task.version),
-                is_revoked=run.task.state not in OVER and _is_covered(what, created_at, revoked_at),
+                is_revoked=run.task.state not in OVER and _is_covered(what, created_at, revocations),
                 now=self.now,
             )
             tasks.append(self._task(what, facts))
@@ -176,17 +176,17 @@ class Reader:
 
     async def of_unsent(self, rows: Sequence[Unsent]) -> list[Task]:
         """Return the tasks of rows in the outbox, in the same order."""
-        blocked = [one.entry.key for one in rows if one.entry.state == Sending.BLOCKED]
+        blocked = [one.entry.key for one in rows if one.entry.state == RowState.BLOCKED]
         flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
         sent = [_sent_in_outbox(one) for one in rows]
-        revoked_at = await self.outbox.revoked_at([one.target for one in sent])
+        revocations = await revocations_of(self._rows, [one.target for one in sent]) or []
         return [
             self._task(
                 what,
                 Facts(
                     unsent=row,
                     flow=flows.get((row.entry.key, row.entry.queue_id)),
-                    is_revoked=_is_covered(what, row.entry.created_at.replace(tzinfo=UTC), revoked_at),
+                    is_revoked=_is_covered(what, row.entry.created_at, revocations),
                     now=self.now,
                 ),
             )
@@ -242,9 +242,10 @@ def arguments_of(call: CeleryCall | None) -> str:
     return " ".join(one for one in (call.argsrepr, call.kwargsrepr) if one not in {"", "()", "[]", "{}"})
 
 
-def _is_covered(what: _Sent, created_at: datetime, revoked_at: Mapping[Target, datetime]) -> bool:
-    reach = _REVOCATION_REACH if what.target.kind == "id" else timedelta(0)
-    return what.target in revoked_at and created_at - revoked_at[what.target] <= reach
+def _is_covered(what: _Sent, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]) -> bool:
+    own, sent_at = what.target, created_at.replace(tzinfo=None)
+    reach_s = _REVOCATION_REACH_S if own.kind == "id" else 0
+    return any(revocation.covers(sent_at, reach_s) for revoked, revocation in revocations if revoked == own)
 
 
 def _sent_in_orbit(run: FoundTask) -> _Sent:

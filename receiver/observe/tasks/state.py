@@ -28,8 +28,8 @@ from receiver.inbox.outcome import Outcome
 from receiver.observe.flows import HELD, members_done
 from receiver.observe.reviews import NOT_STARTED
 from receiver.observe.tasks.causes import meaning_of
-from receiver.outbox.outcome import State as Sending
 from receiver.records.joins.states import State as JoinState
+from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State as Keeping
 
 if TYPE_CHECKING:
@@ -254,12 +254,12 @@ def _not_started(due_at: datetime, place: Place, facts: Facts, effect: Effect | 
 
 def _in_outbox(unsent: Unsent, facts: Facts) -> Status:
     entry, at = unsent.entry, unsent.entry.created_at.replace(tzinfo=UTC)
-    if entry.state == Sending.REFUSED:
+    if entry.state == RowState.REFUSED:
         detail = f"It could not be sent: {entry.reason}"
         return Status(State.FAILED, Place.OUTBOX, at, detail, NOT_SENT, (Action.RETRY, Action.CANCEL), is_urgent=True)
-    if entry.state == Sending.DISCARDED:
+    if entry.state == RowState.DISCARDED:
         return Status(State.CANCELLED, Place.OUTBOX, at, "It was given up before it started.")
-    if entry.state == Sending.BLOCKED and facts.flow is not None and not facts.is_revoked:
+    if entry.state == RowState.BLOCKED and facts.flow is not None and not facts.is_revoked:
         return _blocked(facts.flow, at)
     return _not_started(unsent.due_at, Place.OUTBOX, facts)
 

@@ -1,4 +1,4 @@
-"""The tasks in the outbox, with what their requests say of them, and the revocations of tasks that have not started."""
+"""The tasks in the outbox, with what their requests say of them."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -11,27 +11,26 @@ import msgspec
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
-from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
-from receiver.outbox.revocations import Target
 from receiver.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import Rows, sql
+from receiver.records.outbox.states import NO_QUEUE, REQUEST_TEXT, RowState
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter, Statement
     from orbit.protocol.http.celery import CeleryCall
 
 SEARCHED: Final = 1000
 """Celery's ids have no index here, so they are only searched among so many of the newest rows."""
 _SMALL_BYTES: Final = 8192
 
-# The keys of `after` can follow the request in its column. Of a large one, the arguments are left out.
-_REQUEST: Final = "CONVERT(LEFT(CAST(request AS BINARY), request_bytes) USING utf8mb4)"
+# Of a large request, the arguments are left out.
 _SHORTENED: Final = (
-    f"CAST(IF(request_bytes <= {_SMALL_BYTES}, {_REQUEST}, IF(JSON_VALID({_REQUEST}), JSON_REMOVE({_REQUEST},"
+    f"CAST(IF(request_bytes <= {_SMALL_BYTES}, {REQUEST_TEXT}, IF(JSON_VALID({REQUEST_TEXT}),"
+    f" JSON_REMOVE({REQUEST_TEXT},"
     f""" IF(LOCATE('"payload_version":"{PAYLOAD_VERSION}"', request), '$.payload.body', '$.payload')), ''))"""
     " AS BINARY)"
 )
@@ -61,10 +60,6 @@ WITH_TEXT: Final = sql(
     f" AS newest {_WITH_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
     " ORDER BY due_at DESC LIMIT 20"
 )
-REVOKED: Final = sql(
-    "SELECT kind, target, MAX(revoked_at) FROM receiver_revocations WHERE kind IN ('id', 'key')"
-    " AND target IN ($targets) AND queue_id IN ($queue_id, '') GROUP BY kind, target"
-)
 
 
 class _Request(msgspec.Struct):
@@ -91,7 +86,7 @@ class Unsent(NamedTuple):
     @property
     def is_machinery(self) -> bool:
         """Whether it only tells Celery of another task's end. One that waits for a chord stands for its callback."""
-        return self.entry.handler in ANNOUNCEMENTS and self.entry.state in {State.WAITING, State.SUBMITTED}
+        return self.entry.handler in ANNOUNCEMENTS and self.entry.state in {RowState.WAITING, RowState.SUBMITTED}
 
 
 class UnsentTasks:
@@ -102,40 +97,38 @@ class UnsentTasks:
         self.queue_ids = (queue_id, NO_QUEUE)
         """The values that the column `queue_id` has in this queue's rows."""
 
-    async def page(self, state: State, of_queue: str, after: tuple[datetime, str] | None, most: int) -> list[Unsent]:
+    async def page(self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int) -> list[Unsent]:
         """Return the rows that follow a `due_at` and a key, backwards. Roughly, the newest are first."""
         at, key = after or (None, "")
-        reading = self._rows.fetch(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
-        return [_unsent(*row) for row in await if_migrated(reading) or ()]
+        return await self._read(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
 
     async def next_to_send(self, of_queue: str, most: int) -> list[Unsent]:
         """Return the first rows in the line of those that wait."""
-        reading = self._rows.fetch(NEXT, state=State.WAITING.value, of_queue=of_queue, most=most)
-        return [_unsent(*row) for row in await if_migrated(reading) or ()]
+        return await self._read(NEXT, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
     async def keyed(self, keys: Sequence[str]) -> list[Unsent]:
         """Return the rows with these keys, in any state."""
-        return [_unsent(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
+        return await self._read(KEYED, keys=list(keys))
 
     async def with_celery_id(self, celery_id: str) -> Unsent | None:
         """Return a row that waits, or was refused or given up, and whose task has this id."""
         member = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
-        for state in (State.WAITING, State.REFUSED, State.DISCARDED):
+        for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:
-                reading = self._rows.fetch(WITH_TEXT, state=state.value, of_queue=of_queue, member=member)
-                for one in await self.keyed([key for (key,) in await if_migrated(reading) or ()]):
+                keys = await self._rows.fetch_if_migrated(
+                    WITH_TEXT, state=state.value, of_queue=of_queue, member=member
+                )
+                for one in await self.keyed([key for (key,) in keys]):
                     if one.labels.get(ID_LABEL) == celery_id and not one.is_machinery:
                         return one
         return None
 
-    async def revoked_at(self, targets: Collection[Target]) -> dict[Target, datetime]:
-        """Return when each of these was last revoked, if it was."""
-        rows = await if_migrated(self._rows.fetch(REVOKED, targets=[one.text for one in targets]))
-        return {Target(kind, text): at.replace(tzinfo=UTC) for kind, text, at in rows or ()}
+    async def _read(self, statement: Statement, **given: Parameter) -> list[Unsent]:
+        return [_unsent(*row) for row in await self._rows.fetch_if_migrated(statement, **given)]
 
 
 def _unsent(text: bytes | None, *columns: Any) -> Unsent:
-    entry = entry_of(*(one.decode(errors="replace") if isinstance(one, bytes) else one for one in columns))
+    entry = entry_of(columns)
     created_at = entry.created_at.replace(tzinfo=UTC)
     try:
         request = msgspec.json.decode(text or b"", type=_Request)

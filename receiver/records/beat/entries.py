@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.access import Write
+    from receiver.records.outbox.inserts import Write
 
 MOST_ENTRIES: Final = 1000
 

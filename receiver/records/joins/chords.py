@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from receiver.records.joins.states import join_id_of
-from receiver.records.outbox.states import NEVER_S
+from receiver.records.outbox.states import NEVER_S, RowState
 
 if TYPE_CHECKING:
-    from receiver.records.access import Write
+    from receiver.records.outbox.inserts import Write
 
 
 _OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
@@ -52,7 +52,7 @@ MEMBERS: Final = (
 
 def blocked(row: dict[str, Any]) -> dict[str, Any]:
     """Return the values of `by_payload` for a chord's task. Its members report themselves, so no check is ever due."""
-    return row | {"state": "blocked", "reason": row.get("reason"), "head_start_s": -NEVER_S}
+    return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
 def begin(chord: str, row: dict[str, Any]) -> Write:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.records.access import Write
+    from receiver.records.outbox.inserts import Write
 
 TASK: Final = ""
 GROUP: Final = "group"

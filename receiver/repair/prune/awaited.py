@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from receiver.outbox import after
-from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows, keyset_pages
 from receiver.records.joins import lookups
 from receiver.records.outbox import blocked
+from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

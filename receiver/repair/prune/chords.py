@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
 from receiver.encryption.messages import decrypted
-from receiver.outbox.outcome import State
 from receiver.records.access import named
 from receiver.records.bodies.parts import READ_PARTS
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.blocked import REQUESTS
+from receiver.records.outbox.states import RowState
 from receiver.repair.prune.removal import batches
 from receiver.repair.prune.steps import paced
 
@@ -96,7 +96,7 @@ async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord
         return left
     async for key, state, request in _without_success(rows, names):
         if (message := await message_in(rows, request, _decoded)) is not None:
-            is_blocked = state == State.BLOCKED
+            is_blocked = state == RowState.BLOCKED
             left = {one for one in left if one.key == key or not message.may_lead_to(one, is_blocked=is_blocked)}
         if not left:
             break

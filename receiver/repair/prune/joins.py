@@ -15,12 +15,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.outbox.outcome import State as RowState
-from receiver.outbox.request import NO_QUEUE
 from receiver.records.access import LONG_AGO, if_migrated, keyset_pages
 from receiver.records.joins import pruning
 from receiver.records.joins.states import CHORD, OPEN, SUCCEEDED, State
-from receiver.records.outbox.states import CHORDS_AHEAD_S
+from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
 from receiver.repair.prune.chords import Chord, beyond_repair
 from receiver.repair.prune.removal import BATCH
 from receiver.repair.prune.steps import Cleanup, can_run, outbox_batches, paced, remove_entries

@@ -12,11 +12,10 @@ from datetime import datetime, time, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
 from receiver.records import control
 from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
 from receiver.records.bodies import pruning as bodies
+from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.revocations import statements as revocations
 from receiver.repair.prune.removal import BATCH, batches
 from receiver.repair.prune.steps import Cleanup, can_run, paced
@@ -85,7 +84,7 @@ class Leftovers(Cleanup):
 
     async def _open_tasks(self) -> AsyncIterator[Entry]:
         """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
-        unsent = [self._outbox.pages(state) for state in (State.BLOCKED, State.REFUSED, State.WAITING)]
+        unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
         for pages in (*unsent, self._outbox.unanswered()):
             async for page in pages:
                 for task in page:

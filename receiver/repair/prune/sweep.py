@@ -11,12 +11,11 @@ from msgspec import UNSET
 
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
-from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql, quarantine, state, view_sql
 from receiver.records.access import LONG_AGO, Rows, keyset_pages
 from receiver.records.outbox import pruning as outbox
+from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.quarantine import State as EntryState
 from receiver.repair.prune import tasks
 from receiver.repair.prune.awaited import Awaited
@@ -220,7 +219,7 @@ class Sweep(Cleanup):
     async def given_up_in_outbox(self) -> None:
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
-        async for page in self._outbox.pages(State.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
+        async for page in self._outbox.pages(RowState.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
             for entries in await outbox_batches(self._rows, await self._awaited.without(page)):
                 await paced(self._commit(partial(remove_entries, entries)))
 

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
-from receiver.inbox.statements import SELECT_MANY, SELECT_SCOPES
+from receiver.inbox.statements import SELECT_MANY
 from receiver.records import event_sql, quarantine, view_sql
 from receiver.records.access import Rows, if_migrated
+from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.quarantine import QuarantinedIds
 from receiver.records.queries import SIZES
 from receiver.repair.verify.rules import Scope, Stored, View, read_stored

@@ -9,7 +9,7 @@ from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Session
 
-from receiver.outbox import progress
+from receiver.records.outbox import progress
 from receiver.testing import apply, make_event, run_tasks
 from tests.support.receiver import jobs
 from tests.support.receiver.library import engine_of

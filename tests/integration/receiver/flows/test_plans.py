@@ -14,9 +14,10 @@ from receiver.flows import discards
 from receiver.handler.call import Handler
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import Store
-from receiver.outbox import after, claims
+from receiver.outbox import claims
 from receiver.outbox.revocations import target
 from receiver.outbox.revoked import Lookup, Revoked
+from receiver.records.outbox.inserts import query_for_keys
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
@@ -105,7 +106,7 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
         text = Statement.sql(*call.args).decode()
         longest[call.args[0].text] = max(text, longest.get(call.args[0].text, ""), key=len)
     texts = [text for text in longest.values() if "receiver_" in text and "information_schema" not in text]
-    for text in (*texts, after.query_for([f"{number:0128}" for number in range(10_000)], QUEUE_ID)):
+    for text in (*texts, query_for_keys([f"{number:0128}" for number in range(10_000)], QUEUE_ID)):
         for row in await flows.sql(f"EXPLAIN FORMAT=TRADITIONAL {text}"):
             is_scan = row["type"] in {"ALL", "index"} and not row["table"].startswith("<") and "UNION ALL" not in text
             assert not is_scan, text[:300]

@@ -12,8 +12,9 @@ from sqlalchemy import text
 from orbit.runtime.throttle import Throttle
 from receiver import App, outbox
 from receiver.outbox import claims, marks, sending
-from receiver.outbox.outcome import HELD, SendResult, State
+from receiver.outbox.claims import HELD, SendResult
 from receiver.outbox.relay import Relay
+from receiver.records.outbox.states import RowState
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401
 
@@ -95,7 +96,7 @@ async def test_only_a_locked_row_is_marked_later_and_not_one_that_is_gone(applic
     lane, own = receiver.lane(), application.queue_id
     await application.commit("gone", "locked")
     due = await lane.read(lambda tx: claims.poll(tx, own), budget_s=30)
-    outcomes = dict.fromkeys(due.queues[""], SendResult(State.SUBMITTED, task_id="1" * 32))
+    outcomes = dict.fromkeys(due.queues[""], SendResult(RowState.SUBMITTED, task_id="1" * 32))
     await application.sql("DELETE FROM receiver_outbox WHERE operation_key = 'gone'")
     async with repeatable_read(application) as connection:
         await connection.execute(outbox.task("charge", 0, key="locked"))

@@ -5,9 +5,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from receiver.outbox import claims, rows
-from receiver.outbox.outcome import SendResult, State
+from receiver.outbox.claims import SendResult
 from receiver.outbox.request import row_of
 from receiver.quarantine.notice import named_insert
+from receiver.records.outbox.states import RowState
 
 YEAR = timedelta(days=365)
 
@@ -66,7 +67,7 @@ async def test_reminders_are_only_late_if_the_relay_stops_or_passes_them_over_fo
         return (await rows.Outbox(lane, application.queue_id).summary()).behind_s // 60
 
     async def send_one():
-        outcomes = dict.fromkeys(await claim(application, lane, 1), SendResult(State.SUBMITTED, task_id="1" * 32))
+        outcomes = dict.fromkeys(await claim(application, lane, 1), SendResult(RowState.SUBMITTED, task_id="1" * 32))
         await lane.run(lambda tx: claims.settle(tx, "", outcomes, own=application.queue_id), budget_s=30)
 
     await application.commit(*"abcde", delay_s=YEAR)

@@ -15,7 +15,8 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
 from receiver.outbox import claims, marks, relay, rows
-from receiver.outbox.outcome import HELD, SendResult, State
+from receiver.outbox.claims import HELD, SendResult
+from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
@@ -67,7 +68,7 @@ async def test_tasks_are_sent_once_while_a_rolled_back_savepoint_locks_the_index
 
     sent, gate.judge = [], count
     monkeypatch.setattr(relay, "SUBMIT_MAX", 2)
-    monkeypatch.setattr(claims, "LEASE_S", 3600)
+    monkeypatch.setattr(relay, "LEASE_S", 3600)
     await application.commit("a", "b", "c")
     await application.sql("UPDATE receiver_outbox SET due_at = UTC_TIMESTAMP() - INTERVAL 1 HOUR")  # all the same
     async with AsyncExitStack() as lock, AsyncExitStack() as running:
@@ -90,7 +91,7 @@ async def test_a_task_whose_sending_fails_while_the_index_is_locked_is_sent_agai
         return 503
 
     gate.judge = fail_once
-    monkeypatch.setattr(claims, "LEASE_S", 0)
+    monkeypatch.setattr(relay, "LEASE_S", 0)
     await application.commit("one")
     only_claims = application.receiver(ORBIT_URL=gate.url, RECEIVER_MAX_CONNECTIONS="8")
     async with gap_locked(application), only_claims:
@@ -147,7 +148,7 @@ async def test_no_lock_lasts_during_the_call_and_a_killed_relay_leaves_one_task(
     assert await application.tasks() == ["one"]
     assert ((await application.rows())["one"]["state"], await is_claimed(application, "one")) == ("waiting", claimed)
     if claimed:
-        await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", claims.LEASE_S)
+        await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", LEASE_S)
     async with application.receiver():
         await application.all_submitted()
     assert await application.tasks() == ["one"]
@@ -293,7 +294,7 @@ async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded
     people = rows.Outbox(lane, application.queue_id)
     assert await people.discard(await people.keyed("replaced", "too_late")) == 2
     await application.commit("replaced", payload=1)
-    outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
+    outcomes = dict.fromkeys(claimed, SendResult(RowState.SUBMITTED, task_id="1" * 32))
     await lane.run(lambda tx: claims.settle(tx, "", outcomes, own="0" * 32), budget_s=30)
     states = {key: row["state"] for key, row in (await application.rows()).items()}
     assert states == {"replaced": "waiting", "too_late": "submitted"}
@@ -365,11 +366,11 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
 
     async def round_of_the_relay(transaction):
         claimed = await claims.claim(transaction, "", 10, own=application.queue_id, choose=True)
-        outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
+        outcomes = dict.fromkeys(claimed, SendResult(RowState.SUBMITTED, task_id="1" * 32))
         await claims.settle(transaction, "", outcomes, own="0" * 32)
 
     async def three_pages():
-        pages = people.pages(State.SUBMITTED)
+        pages = people.pages(RowState.SUBMITTED)
         assert len({entry for _ in range(3) for entry in await anext(pages)}) == 3 * rows.MOST
         await pages.aclose()
 

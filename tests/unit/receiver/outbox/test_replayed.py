@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from receiver.outbox.keys import DIGEST_LABEL
-from receiver.outbox.replayed import DJANGO_TASK, same_arguments
+from receiver.outbox.keys import DJANGO_TASK, same_arguments
+from receiver.records.outbox.inserts import DIGEST_LABEL
 
 
 def task(payload, handler="mail", digest=None):

@@ -1,0 +1,94 @@
+"""The INSERT of `inserts` in SQLAlchemy Core, for applications that execute it with a session or a connection."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from sqlalchemy import (
+    Insert,
+    Integer,
+    String,
+    TextClause,
+    TypeDecorator,
+    bindparam,
+    func,
+    literal_column,
+    null,
+    type_coerce,
+)
+
+from receiver.records.outbox.inserts import UPSERT_PARAMETERS, upsert_for
+from receiver.records.outbox.states import RowState
+from receiver.records.schema import receiver_outbox
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from sqlalchemy import BindParameter, ColumnElement
+
+
+class TaskInsert(Insert):
+    """The INSERT of a task, which has the task's `key`.
+
+    It ends with a text in the place of ON DUPLICATE KEY UPDATE. With SQLAlchemy's own clause for that, version 2.0
+    would compile the statement again for each task.
+    """
+
+    inherit_cache = True
+    key: str
+    awaited: tuple[Sequence[str], str] = ((), "")
+    """The keys of the tasks that it waits for, and its queue."""
+
+
+class _Hex(TypeDecorator[str]):
+    """A parameter in hexadecimal digits. As a type, UNHEX is only built when the statement is compiled."""
+
+    impl = String
+    cache_ok = True
+
+    def bind_expression(self, bindparam: BindParameter[str]) -> ColumnElement[str]:
+        return func.unhex(bindparam)
+
+
+class _SecondsAgo(TypeDecorator[int]):
+    """A time, given as the seconds before the database's clock. It is a type for the same reason."""
+
+    impl = Integer
+    cache_ok = True
+
+    def bind_expression(self, bindparam: BindParameter[int]) -> ColumnElement[int]:
+        return func.timestampadd(literal_column("SECOND"), -type_coerce(bindparam, Integer), _NOW)
+
+
+_HEX: Final = _Hex()
+_SECONDS_AGO: Final = _SecondsAgo()
+_NOW: Final = func.utc_timestamp(literal_column("6"))
+_SHARED: Final = TaskInsert(receiver_outbox).values(
+    state=literal_column(f"'{RowState.WAITING}'"), reason=null(), created_at=_NOW
+)
+"""The part of the INSERT that all tasks share."""
+
+
+def core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
+    """Return the INSERT, and remove what is no column from `row`. SQLAlchemy calls `request_hex` when it executes."""
+    upsert = _clause(upsert_for(row))
+    compared = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
+    if used := {name: value for name, value in compared.items() if f":{name}" in upsert.text}:
+        upsert = upsert.bindparams(**used)
+    due_at = bindparam("head_start_s", row.pop("head_start_s"), type_=_SECONDS_AGO)
+    insert = _SHARED.values(**row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request_hex))
+    # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
+    insert._post_values_clause = upsert  # noqa: SLF001
+    return insert
+
+
+@cache
+def _clause(text: str) -> TextClause:
+    return TextClause(with_colons(text))
+
+
+def with_colons(text: str) -> str:
+    """Write the driver's parameters as SQLAlchemy's."""
+    return re.sub(r"%\((\w+)\)s", r":\1", text)

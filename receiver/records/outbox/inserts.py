@@ -1,0 +1,94 @@
+"""The text of a task's INSERT, which senders execute, and what it does if the outbox already has the key.
+
+The same task changes nothing. For another one, a NULL makes MySQL refuse the statement. A discarded row has given up
+its key, so the new task replaces it. What counts as the same task depends on who asks:
+
+- For `outbox.task`, it is all of the content. A default timeout also equals that of `earlier_form`.
+- For an app, it is the name and the payload, because a release may change the options of a definition.
+- For an encrypted task, it is the name and a digest of the payload, because no two ciphertexts are equal.
+- With a derived key, it is the name alone; see `receiver.outbox.keys`.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from receiver.records.outbox.states import RowState
+
+Write: TypeAlias = tuple[str, Mapping[str, Any]]
+"""A statement that runs before a task's INSERT, in the same transaction: SQL with `%(name)s`, and its parameters.
+
+It must be idempotent, because it is repeated after a lost connection.
+"""
+
+DIGEST_LABEL: Final = "arguments_sha256"
+"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it.
+An encrypted one has a digest for each of its sender's keys there."""
+DIGEST_LENGTH: Final = 16
+
+_DISCARDED: Final = f"receiver_outbox.state = '{RowState.DISCARDED}'"
+_SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
+# No column has a digest of the payload alone. Only names stand before it in the request, and they have no quotes.
+BEFORE_PAYLOAD, AFTER_PAYLOAD = b',"payload":', b',"recovery_safety":'
+_STORED: Final = "CAST(receiver_outbox.request AS BINARY)"
+_SAME_PAYLOAD: Final = (
+    f"{_SAME_CONTENT} OR receiver_outbox.handler = new.handler AND SHA2(SUBSTRING({_STORED},"
+    f" LOCATE(UNHEX('{BEFORE_PAYLOAD.hex()}'), {_STORED}) + {len(BEFORE_PAYLOAD)}, %(payload_bytes)s), 256)"
+    " IN (%(sorted_sha256)s, %(written_sha256)s)"
+)
+PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
+UPSERT_PARAMETERS: Final = (*PAYLOAD_PARAMETERS, "digests_hex", "earlier_sha256")
+_BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
+# The stored task's first digest is that of the key which has encrypted it.
+_SAME_DIGEST: Final = (
+    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED}, LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
+    f" {_STORED}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
+)
+
+
+def _if_known(same: str) -> str:
+    # MySQL assigns from left to right, so `state` is last.
+    return (
+        "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
+        f" IF({_DISCARDED}, new.request_sha256, IF({same}, receiver_outbox.request_sha256, NULL)), "
+    ) + ", ".join(
+        f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
+        for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
+    )
+
+
+_BY_CONTENT: Final = _if_known(_SAME_CONTENT)
+_BY_EITHER_CONTENT: Final = _if_known("receiver_outbox.request_sha256 IN (new.request_sha256, %(earlier_sha256)s)")
+_BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
+_BY_DIGEST: Final = _if_known(_SAME_DIGEST)
+
+_INSERT: Final = (
+    "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
+    " state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s, UNHEX(%(request_hex)s),"
+    " %(request_bytes)s, %(request_sha256)s, %(trace)s, {}, UTC_TIMESTAMP(6),"
+    " SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(head_start_s)s SECOND)) "
+)
+
+
+def upsert_for(row: Mapping[str, Any]) -> str:
+    """Return the clause that ends the INSERT of these values."""
+    if "payload_bytes" in row:
+        return _BY_PAYLOAD
+    if "digests_hex" in row:
+        return _BY_DIGEST
+    return _BY_EITHER_CONTENT if "earlier_sha256" in row else _BY_CONTENT
+
+
+def insert_for(row: Mapping[str, Any]) -> str:
+    """Return the INSERT whose parameters are the values of `row_of`, or those of `by_payload`."""
+    state_and_reason = "%(state)s, %(reason)s" if "state" in row else f"'{RowState.WAITING}', NULL"
+    return _INSERT.format(state_and_reason) + upsert_for(row)
+
+
+def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
+    """Return the query for those keys that have a task. It has no parameters, whose style depends on the driver."""
+    listed = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
+    in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
+    return (
+        "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
+        f" WHERE operation_key IN ({listed}){in_queue}"
+    )

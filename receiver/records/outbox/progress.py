@@ -1,0 +1,64 @@
+"""How far the task with a key has come, from its row in the outbox to its stored result. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit.protocol.events.event import Event
+from receiver.outbox.replayed import is_unchecked
+from receiver.records.outbox.states import RowState
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+_QUEUES_MOST: Final = 10
+"""A key has a row for each queue that was named with it, and one for no queue. Orbit makes one task of them."""
+
+
+def query(*, with_request: bool = False) -> str:
+    """Return the query for the rows of `Progress`. It reads each table by its primary key."""
+    return (
+        f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"  # noqa: S608
+        " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"
+        " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
+        " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
+        " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
+        f" WHERE o.operation_key = %(key)s AND o.handler = %(handler)s LIMIT {_QUEUES_MOST}"
+    )
+
+
+def parameters(name: str, handler: str, key: str) -> dict[str, str]:
+    """Return the parameters of the query, for the receiver `name`."""
+    # No key is empty or has other characters, and the connection might refuse those.
+    return {"name": name, "handler": handler, "key": key if key.isascii() else ""}
+
+
+class Progress(NamedTuple):
+    """A row of the outbox, with the last result of its task.
+
+    `result` is that of the task's view. The event's own copy is not used, because `receiver prune` removes it.
+    """
+
+    state: str
+    reason: str | None
+    task_id: str | None
+    result: str | None
+    event_text: str | None
+    request: str | None
+
+    @property
+    def event(self) -> Event | None:
+        """The event of the last result, if one is stored. It has `result`."""
+        return None if self.event_text is None else replace(Event.parse(self.event_text.encode()), result=self.result)
+
+    @property
+    def set_aside(self) -> bool:
+        """Whether the task is not submitted unless a person decides so."""
+        return self.state == RowState.DISCARDED or (self.state == RowState.REFUSED and not is_unchecked(self.reason))
+
+
+def furthest(rows: Iterable[Sequence[Any]]) -> Progress | None:
+    """Return the row of the query that has come furthest."""
+    found = map(Progress._make, rows)
+    return max(found, key=lambda one: (one.task_id is not None, not one.set_aside), default=None)

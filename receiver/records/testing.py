@@ -1,0 +1,30 @@
+"""The SQL for the tests of applications. These are texts, because Django's tests load no SQLAlchemy for them."""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from receiver.records.outbox.states import CHORDS_AHEAD_S, RowState
+
+WRITTEN: Final = (
+    f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> '{RowState.DISCARDED}'"
+    " ORDER BY created_at, operation_key LIMIT 100000"
+)
+WAITING: Final = (
+    f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state = '{RowState.WAITING}'"
+    " ORDER BY created_at, due_at, operation_key LIMIT 100000"
+)
+WITH_AFTER: Final = (
+    f"SELECT operation_key, queue_id FROM receiver_outbox WHERE state = '{RowState.BLOCKED}'"
+    f" AND due_at < UTC_TIMESTAMP() + INTERVAL {CHORDS_AHEAD_S} SECOND LIMIT 100000"
+)
+DELETE_ALL: Final = {
+    table: f"DELETE FROM {table}"
+    for table in (
+        "receiver_outbox",
+        "receiver_bodies",
+        "receiver_revocations",
+        "receiver_results",
+        "receiver_joins",
+        "receiver_members",
+    )
+}
