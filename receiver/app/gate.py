@@ -12,8 +12,8 @@ from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
 from receiver.app import exactly_once
 from receiver.flows.end import has_only_states
-from receiver.outbox.revocations import REVOKED, target
 from receiver.outbox.revoked import Lookup
+from receiver.records.revocations.rows import REVOKED, target
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.call import AnyCall
     from orbit.sdk.runner.outcome import Word
     from receiver.app.definition import App
-    from receiver.outbox.revocations import Revocation
     from receiver.outbox.revoked import Revoked
+    from receiver.records.revocations.rows import Revocation
 
 
 class AppGate:

@@ -14,8 +14,8 @@ from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
 from receiver.observe.stalls.cancelled import cancelled_chords
-from receiver.outbox.rows import Outbox
 from receiver.records.joins.states import State
+from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S
 from receiver.restore.gone import Gone
 from receiver.settings import load_consume

@@ -19,7 +19,7 @@ from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.flows import repairs
 from receiver.flows.reading import Flow, Flows
 from receiver.observe.find import with_progress
-from receiver.outbox.rows import Outbox
+from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
 from receiver.settings import load
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from orbit.terminal.lines import Members
-    from receiver.outbox.rows import Entry
+    from receiver.records.outbox.rows import Entry
     from receiver.settings import Settings
 
 _OPEN: Final = (RowState.REFUSED, RowState.WAITING)

@@ -15,8 +15,8 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
-from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows
+from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon

@@ -32,16 +32,16 @@ from receiver.commands.tasks import say_state
 from receiver.flows.reading import Flows
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
 from receiver.observe.flows import progress_of
-from receiver.outbox.rows import Outbox
 from receiver.records.body import Body, body_of
+from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State
 from receiver.settings import load
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
-    from receiver.outbox.rows import Entry
     from receiver.quarantine.rows import Quarantine
+    from receiver.records.outbox.rows import Entry
     from receiver.records.queries import Queries
     from receiver.settings import Settings
 

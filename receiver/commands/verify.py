@@ -14,7 +14,7 @@ from orbit.terminal.progress import progress
 from receiver.commands.reading import discards_of_orbit
 from receiver.commands.run import FAILURE, clear_line, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
-from receiver.outbox.rows import Outbox
+from receiver.records.outbox.rows import Outbox
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.outbox import compare_outbox
 from receiver.repair.verify.platform import compare

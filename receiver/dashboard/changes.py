@@ -17,10 +17,10 @@ from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
 from receiver.observe.tasks.state import Action, Place, State
-from receiver.outbox import revocations
-from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import named
+from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.records.outbox.states import RowState
+from receiver.records.revocations import rows as revocations
 from receiver.repair.results import discard_results, retry_results
 
 if TYPE_CHECKING:

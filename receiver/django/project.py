@@ -13,10 +13,10 @@ from receiver.app.definition import App
 from receiver.app.options import app_defaults
 from receiver.django import outbox
 from receiver.django.installed import DEFAULTS_SETTING, alias, receiver_name
-from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import QUEUE_VARIABLE, revocation_of
 from receiver.records.outbox.progress import query
+from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -13,8 +13,8 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
-from receiver.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.records.access import if_migrated, sql
+from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
 from receiver.setup import mode

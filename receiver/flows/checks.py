@@ -19,13 +19,13 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.flows import joins
-from receiver.outbox import after, successors
+from receiver.outbox import after
 from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
 from receiver.records.access import Rows
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
-from receiver.records.outbox import blocked, transitions
+from receiver.records.outbox import blocked, successors, transitions
 from receiver.records.outbox.progress import Progress
 from receiver.records.outbox.states import NO_QUEUE
 

@@ -14,11 +14,10 @@ from weakref import WeakKeyDictionary, proxy
 from receiver.flows import joins
 from receiver.flows.decision import is_news
 from receiver.flows.end import carried_by, has_end
-from receiver.outbox import successors
 from receiver.outbox.activity import note_write
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, SUCCEEDED, Join, State, join_id_of
-from receiver.records.outbox import transitions
+from receiver.records.outbox import successors, transitions
 from receiver.records.outbox.progress import Progress
 from receiver.records.outbox.states import RowState
 from receiver.records.results import rows as results

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from receiver.outbox.successors import RESULT_DISCARDED
 from receiver.records.joins import lookups
 from receiver.records.outbox import transitions
+from receiver.records.outbox.successors import RESULT_DISCARDED
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction

@@ -61,7 +61,7 @@ class Member(_Part):
 
 
 class Step(_Part):
-    """A row of the outbox. One with a `reason` is set aside; see `receiver.outbox.replayed`."""
+    """A row of the outbox. One with a `reason` is set aside; see `receiver.records.outbox.replayed`."""
 
     key: Id
     handler: Id

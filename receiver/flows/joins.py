@@ -17,12 +17,12 @@ import msgspec
 
 from orbit.protocol.errors import InvalidJSON
 from receiver.flows.decision import counted, failure_key, is_news, next_state
-from receiver.outbox.order import head_start_s
-from receiver.outbox.replayed import is_unchecked
 from receiver.outbox.request import task_in
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, OPEN, PENDING, Join, State
 from receiver.records.outbox import blocked, transitions
+from receiver.records.outbox.order import head_start_s
+from receiver.records.outbox.replayed import is_unchecked
 from receiver.records.outbox.states import valid_time
 from receiver.records.revocations import statements as revocations
 
@@ -49,7 +49,7 @@ async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, ma
     """Record the reports about members, decide each locked join, and return those that have released their tasks.
 
     If the members' results `may_be_replay`, a task that a replay has derived is set aside, because it may have run
-    under another key; see `receiver.outbox.replayed`.
+    under another key; see `receiver.records.outbox.replayed`.
     """
     released = []
     for before in locked:

@@ -12,8 +12,6 @@ import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
 from receiver.outbox import after
-from receiver.outbox.revocations import REVOKED
-from receiver.outbox.rows import CALL_S, MOST, NAMED
 from receiver.records.access import Rows, if_migrated
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.joins import lookups
@@ -29,9 +27,11 @@ from receiver.records.joins.states import (
     join_id_of,
 )
 from receiver.records.outbox import blocked
+from receiver.records.outbox.rows import CALL_S, MOST, NAMED
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import FAILED_STEPS
+from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from orbit.mysql.transaction import Transaction
 from receiver.flows import discards, joins
 from receiver.flows.reading import Flows
-from receiver.outbox.rows import CALL_S
 from receiver.records.access import if_migrated
 from receiver.records.joins import changes
 from receiver.records.joins.states import CHORD, Join, State
 from receiver.records.outbox import blocked, transitions
+from receiver.records.outbox.rows import CALL_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

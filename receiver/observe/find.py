@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.sdk import OrbitClient
     from receiver.flows.reading import Flows
-    from receiver.outbox.rows import Entry
+    from receiver.records.outbox.rows import Entry
     from receiver.records.queries import Queries, StoredEvent
 
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
-from receiver.outbox.rows import MOST, NAMED
 from receiver.records.joins.states import FAILED, MISSING
+from receiver.records.outbox.rows import MOST, NAMED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -19,7 +19,7 @@ from orbit.runtime.recent import Recent
 from receiver.flows.reading import Flows, Overview
 from receiver.inbox.outcome import Outcome
 from receiver.observe.beat import BeatRows, is_working
-from receiver.outbox.rows import Outbox, Summary
+from receiver.records.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

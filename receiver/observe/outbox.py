@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as reader
-from receiver.outbox.rows import MOST as COUNTED
+from receiver.records.outbox.rows import MOST as COUNTED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from receiver.outbox.rows import Listed, Summary
+    from receiver.records.outbox.rows import Listed, Summary
 
 _ANNOUNCE: Final = (
     " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"

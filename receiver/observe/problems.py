@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from receiver.flows.reading import Overview
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
-    from receiver.outbox.rows import Listed, Summary
     from receiver.records.beat.lease import Lease
+    from receiver.records.outbox.rows import Listed, Summary
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""

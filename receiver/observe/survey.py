@@ -24,9 +24,9 @@ from receiver.observe.stalls.cancelled import Cancelled, cancelled_chords
 from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
 from receiver.observe.stalls.internal import failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
-from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.records.fence import is_paused
+from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.loss import LossCheck, NodeTooOld

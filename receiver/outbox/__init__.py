@@ -5,22 +5,20 @@
 
 request, keys         the row of a task, and its key if it is submitted without one
 after                 the row of a task that waits for others
-insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
-order                 the place of a new row in the relay's line, and how late a waiting row is
+insert, statement     the values of an app's INSERT, and the guards around that of SQLAlchemy
 connections, alone    blocking connections of our own: their pool, and those that use a DSN
 outages               when a running task waits for MySQL to take what it sends
 tenants               which outbox gets a task after its connection has changed to another database
-progress              the query with which the application reads a task's state and result
-successors            which task a key stands for after a person's repair
+progress              a task's state and result, as the application gets them
 relay                 submits the committed rows; it runs in every receiver
 ways                  whether a relay sends rows without a claim, claims them, or leaves them to the leader
 lead, marks           the one relay that looks for new rows, and those that it has sent without a claim
 sending               submits rows, if possible through the worker of the relay's process
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
-replayed, changed     the tasks that a replay derives again, and those of them that had other arguments
-revocations, revoked  the row that revokes a task, and how a worker looks it up
-claims, rows          the SQL of the relay, and that of commands and pages
+revoked               how a worker looks up whether a task is revoked
+
+The SQL is in `receiver.records.outbox`, which begins with the states of a row, and with who changes them.
 """
 
 from typing import TYPE_CHECKING

@@ -9,8 +9,8 @@ from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json import strict
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.keys import DerivedKey
-from receiver.outbox.replayed import unchecked_reason
 from receiver.records.outbox.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
+from receiver.records.outbox.replayed import unchecked_reason
 from receiver.records.outbox.states import RowState
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from typing import TypeAlias
 
-    from receiver.outbox.claims import Claimed, SendResult
+    from receiver.records.outbox.claims import Claimed, SendResult
 
     Settle: TypeAlias = Callable[[str, Mapping[Claimed, SendResult]], Awaitable[Collection[Claimed] | None]]
     """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""

@@ -21,15 +21,15 @@ from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
-from receiver.outbox import changed, claims
 from receiver.outbox.activity import Activity
-from receiver.outbox.claims import HELD
 from receiver.outbox.lead import Lead
 from receiver.outbox.marks import Marks
-from receiver.outbox.rows import Outbox
 from receiver.outbox.sending import Sender
 from receiver.outbox.ways import Chooser, Condition, Role, Way, role_of, sent_by_one
 from receiver.records.access import again, if_migrated
+from receiver.records.outbox import changed, claims
+from receiver.records.outbox.claims import HELD
+from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
 if TYPE_CHECKING:
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from receiver.outbox.claims import Claimed, Due, SendResult
     from receiver.outbox.sending import OwnWorker
+    from receiver.records.outbox.claims import Claimed, Due, SendResult
 
 BATCHES: Final = 2
 """How many batches are under way at once. While Orbit works on one, the database works on the other."""

@@ -25,9 +25,9 @@ from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
 from receiver.outbox.after import after_of, blocked
-from receiver.outbox.order import head_start_s
-from receiver.outbox.revocations import target, values_of
+from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.states import NO_QUEUE, without_keys
+from receiver.records.revocations.rows import target, values_of
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
-from receiver.outbox.revocations import Revocation, Target
 from receiver.records.access import Rows
+from receiver.records.revocations.rows import Revocation, Target
 from receiver.records.revocations.statements import revocations_of, written_at
 
 if TYPE_CHECKING:

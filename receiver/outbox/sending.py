@@ -13,10 +13,10 @@ from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
-from receiver.outbox.claims import SendResult
 from receiver.outbox.keys import DJANGO_TASK, is_derived
 from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, outcome_of
 from receiver.outbox.request import task_in
+from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.records.outbox.states import RowState
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.sdk import OrbitClient
-    from receiver.outbox.claims import Claimed
+    from receiver.records.outbox.claims import Claimed
 
     _Tasks = dict[Claimed, tuple[str, SubmitTask, TraceContext | None]]
 

@@ -14,7 +14,7 @@ from receiver.records.outbox.states import NO_QUEUE
 if TYPE_CHECKING:
     from collections.abc import Sequence, Set
 
-    from receiver.outbox.claims import Due
+    from receiver.records.outbox.claims import Due
 
 
 class Role(Enum):

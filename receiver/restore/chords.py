@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import with_plain_texts
-from receiver.outbox.replayed import UNCHECKED
 from receiver.records.joins import changes
 from receiver.records.joins.states import OPEN, join_id_of
 from receiver.records.outbox import transitions
+from receiver.records.outbox.replayed import UNCHECKED
 
 if TYPE_CHECKING:
     from collections.abc import Collection

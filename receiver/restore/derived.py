@@ -1,4 +1,4 @@
-"""Compare the tasks that a replay has derived with those in Orbit. `receiver.outbox.replayed` says why.
+"""Compare the tasks that a replay has derived with those in Orbit. `receiver.records.outbox.replayed` says why.
 
 A row whose key Orbit has becomes `submitted`, and nothing is sent. Any other waits for a person.
 """
@@ -14,12 +14,12 @@ import msgspec
 from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.outbox import changed, claims
 from receiver.outbox.keys import same_arguments
-from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
 from receiver.outbox.request import task_in
-from receiver.outbox.rows import Outbox
 from receiver.records.access import Rows, if_migrated
+from receiver.records.outbox import changed, claims
+from receiver.records.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
+from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.outbox.transitions import CHOOSE_QUEUE, LEAVE_TO_OPERATOR, MARK_SUBMITTED
 from receiver.records.state import CALL_S

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import HTTPError, InvalidRequest
-from receiver.outbox.rows import Listed
+from receiver.records.outbox.rows import Listed
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.sdk import OrbitClient
-    from receiver.outbox.rows import Entry, Outbox
+    from receiver.records.outbox.rows import Entry, Outbox
 
 LATEST: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""

@@ -32,11 +32,11 @@ from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
 from receiver.outbox.request import task_in
-from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
 from receiver.records.access import Rows, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
+from receiver.records.revocations.rows import REVOKED
 from receiver.records.testing import WAITING, WITH_AFTER
 from receiver.testing.results import QUEUE_ID, apply, make_event
 

@@ -20,8 +20,8 @@ from receiver.celery import failures
 from receiver.celery.messages import steps, values
 from receiver.celery.sending import collecting
 from receiver.celery.tracer.run import COMMITTED, Run
-from receiver.outbox.revocations import REVOKED
 from receiver.records.results.rows import stored_id
+from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -18,9 +18,9 @@ from receiver.celery.sending import alone, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.flows.end import result_with
 from receiver.outbox.request import task_in
-from receiver.outbox.revocations import REVOKED
 from receiver.records.joins.chords import STATE_AND_KEY
 from receiver.records.joins.states import State, join_id_of
+from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

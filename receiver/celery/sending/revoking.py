@@ -20,7 +20,7 @@ from receiver.celery.messages.conversion import ANNOUNCE, PAYLOAD_VERSION, Submi
 from receiver.celery.sending import collecting, writing
 from receiver.django.installed import django_settings, is_configured
 from receiver.outbox.request import QUEUE_VARIABLE, Options, queue_for
-from receiver.outbox.revocations import INSERT, Kind, Target, target, values_of
+from receiver.records.revocations.rows import INSERT, Kind, Target, target, values_of
 
 METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 

@@ -24,8 +24,8 @@ from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_
 from receiver.celery.sending import revoking
 from receiver.celery.worker.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
-from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Lookup
+from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
     from orbit.protocol.json.strict import Value

@@ -17,9 +17,9 @@ from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.beat import BeatRows
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
-from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
 from receiver.records.fence import is_paused
+from receiver.records.outbox.rows import Outbox, Summary
 from receiver.records.queries import Queries, TooLarge
 
 if TYPE_CHECKING:

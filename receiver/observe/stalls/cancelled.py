@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.protocol.http.tasks import TaskState
 from receiver.observe.stalls.internal import internal_tasks
-from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
 from receiver.records.joins.states import Join, State, join_id_of
 from receiver.records.outbox import blocked
+from receiver.records.outbox.rows import CALL_S
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane

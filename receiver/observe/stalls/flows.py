@@ -22,10 +22,10 @@ from receiver.flows.reading import Flow, Flows
 from receiver.observe.stalls.internal import search_pages
 from receiver.observe.stalls.live import LiveTasks, TooMany
 from receiver.observe.stalls.messages import messages_of
-from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
 from receiver.records.joins.states import CHORD, Join, State
+from receiver.records.outbox.rows import CALL_S, MOST, NAMED, Outbox
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import is_searchable

@@ -15,7 +15,7 @@ from orbit.protocol.http.search import FOUND_MAX, SearchTasks
 from orbit.protocol.http.tasks import OVER, TaskState
 from orbit.sdk import HTTPError
 from orbit.sdk.dashboard import search_tasks
-from receiver.outbox.rows import MOST, NAMED
+from receiver.records.outbox.rows import MOST, NAMED
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

@@ -12,8 +12,8 @@ from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
 from receiver.observe.flows import members_done, shell_arguments
 from receiver.observe.tasks.causes import meaning_of
-from receiver.outbox.rows import NAMED
 from receiver.records.joins.states import CHORD
+from receiver.records.outbox.rows import NAMED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -2,7 +2,6 @@
 
 state       decides the state from what Orbit, the outbox, the inbox and the quarantine know of a task
 causes      says what a code means
-unsent      the tasks in the outbox
 queues      the queues by their names, with their workers
 reader      gathers the facts about some tasks
 lists       merges the places where tasks can be into pages of one list

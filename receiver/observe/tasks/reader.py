@@ -20,13 +20,13 @@ from receiver.flows.reading import Flows
 from receiver.observe.find import Told
 from receiver.observe.tasks.queues import Kind, Queues
 from receiver.observe.tasks.state import Facts, Status, status_for
-from receiver.observe.tasks.unsent import UnsentTasks
-from receiver.outbox.revocations import Revocation, Target, target
 from receiver.quarantine.rows import Quarantine
 from receiver.records import view_sql
 from receiver.records.access import Rows
 from receiver.records.outbox.states import RowState
+from receiver.records.outbox.unsent import UnsentTasks
 from receiver.records.queries import Queries
+from receiver.records.revocations.rows import Revocation, Target, target
 from receiver.records.revocations.statements import revocations_of
 from receiver.setup.binding import unless_older
 
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall
     from orbit.protocol.http.search import FoundTask, FoundTasks
     from orbit.sdk import OrbitClient
-    from receiver.observe.tasks.unsent import Unsent
     from receiver.quarantine.rows import Entry
+    from receiver.records.outbox.unsent import Unsent
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 3.0

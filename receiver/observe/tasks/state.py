@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.flows.reading import Flow
     from receiver.observe.find import Told
-    from receiver.observe.tasks.unsent import Unsent
     from receiver.quarantine.rows import Entry
+    from receiver.records.outbox.unsent import Unsent
 
 
 class State(StrEnum):

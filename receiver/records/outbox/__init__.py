@@ -1,8 +1,53 @@
-"""The table `receiver_outbox`.
+"""The table `receiver_outbox`: the tasks that an application has committed, on their way to Orbit.
 
-states   the states and encodings
-transitions   the statements that write
-inserts, core   the INSERT of senders
-progress, counts   their queries
-errors   what MySQL's errors mean for the INSERT of a task
+The state of a row is a `states.RowState`. Most rows are written as waiting, become submitted, and are pruned. These are
+all transitions. The statements in capitals are in `transitions`. Their callers are in this package or in `receiver`.
+
+| from                 | to          | statement          | made by                  | when                          |
+|----------------------|-------------|--------------------|--------------------------|-------------------------------|
+| (no row), discarded  | waiting     | `inserts`          | a sender (1)             | it writes a task              |
+| (no row), discarded  | blocked     | `inserts`          | a sender                 | with `after`, or a chord      |
+| (no row), discarded  | refused     | `inserts`          | a sender                 | a replay derives the task     |
+| (no row)             | waiting (2) | WRITE_STEPS        | flows.conclusion         | a result has next steps       |
+| (no row)             | waiting     | SEND_COPY          | flows.joins.send_failure | a chord fails or is given up  |
+| blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
+| blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
+| blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
+| blocked              | discarded   | DISCARD_SUPERSEDED | restore.chords.give_up   | a replay has doubled a chord  |
+| waiting (5)          | submitted   | MARK_SUBMITTED     | the relay: claims.settle | Orbit has accepted the task   |
+| waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
+| waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |
+| waiting              | waiting     | MARK_FAILED        | the relay: claims.settle | any other failure             |
+| waiting, submitted   | submitted   | FOLLOW             | flows.conclusion         | a result is stored (6)        |
+| waiting, submitted   | submitted   | FOLLOW_TEXT        | quarantine.resubmission  | `quarantine resubmit`         |
+| waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
+| waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
+| refused              | submitted   | MARK_SUBMITTED     | restore.derived          | a replay finds it in Orbit    |
+| submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
+| submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
+| blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
+
+1. The application, a task, beat, or the quarantine when it announces a failure. In Django's tests,
+   `django.under_test` also empties the whole table.
+2. Or refused, if a replay has derived the task; see `replayed`.
+3. Also when the task is cancelled, so that a worker drops it, and when an operator starts it (`flows.repairs.start`).
+4. The dashboard's buttons call the same functions as these commands of `receiver`.
+5. Or any state that the row has got while it was being sent: a discard then comes too late.
+6. Only that of an operator's repair (`successors`), or that of a join's member which the relay has not marked yet.
+
+The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
+it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds
+no lock while it asks Orbit, and locks the note of `changed` after its rows.
+
+states             the states, the meanings of `due_at`, and the two documents of `request`
+transitions        every statement that writes, apart from the INSERT of senders
+inserts, core      that INSERT, as text and for SQLAlchemy
+errors             what MySQL's errors mean for it
+order              the place of a new row in the relay's line, and how late a waiting row is
+claims             the relay's transactions
+rows, unsent       the rows for commands and pages, without and with their requests
+progress, counts   the queries of senders: how far a task has come, and how many wait
+replayed, changed  the tasks that a replay derives again, and those of them that had other arguments
+successors         which task a key stands for after an operator's repair
+blocked, pruning   the lookups of flows, and the deletion of finished rows
 """

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.events.event import Event
-from receiver.outbox.replayed import is_unchecked
+from receiver.records.outbox.replayed import is_unchecked
 from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """Every statement that writes `receiver_outbox`, apart from the INSERT of senders, which is in `inserts`.
 
-The package's docstring has the table of transitions, and names the function that makes each.
+The package's docstring has the table of transitions, and names who makes each.
 """
 # ruff: noqa: S608 - only constants are formatted
 

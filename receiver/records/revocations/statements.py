@@ -5,10 +5,10 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import Final
 
-from receiver.outbox.revocations import Revocation, Target
 from receiver.records.access import Rows, sql
 from receiver.records.joins.states import id_of_after
 from receiver.records.outbox.states import NO_QUEUE, valid_time
+from receiver.records.revocations.rows import Revocation, Target
 
 # The second part adds a row without a kind unless the table is empty.
 FIND: Final = sql(

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from receiver.outbox import after
-from receiver.outbox.rows import CALL_S
 from receiver.records.access import Rows, keyset_pages
 from receiver.records.joins import lookups
 from receiver.records.outbox import blocked
+from receiver.records.outbox.rows import CALL_S
 from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from receiver.outbox.rows import Entry
+    from receiver.records.outbox.rows import Entry
     from receiver.repair.prune.tasks import Described
 
 

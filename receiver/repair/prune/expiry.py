@@ -16,9 +16,9 @@ from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.outbox.rows import CALL_S
 from receiver.records.access import LONG_AGO, Rows, keyset_pages
 from receiver.records.joins import lookups
+from receiver.records.outbox.rows import CALL_S
 from receiver.records.results import statements
 from receiver.records.results.rows import COPY, GROUP, TASK, UNUSED_PIECES_S, parts_in
 from receiver.repair.prune.removal import batches

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.mysql.transaction import Transaction
-    from receiver.outbox.rows import Entry
+    from receiver.records.outbox.rows import Entry
 
 PAGE: Final = 500
 REVOCATION_REACH: Final = timedelta(days=30)

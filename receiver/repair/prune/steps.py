@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from msgspec import UNSET
 
 from orbit.sdk import TaskState
-from receiver.outbox.rows import CALL_S, Outbox
 from receiver.records.access import Rows
 from receiver.records.outbox import pruning as outbox
+from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.outbox.rows import Entry
+    from receiver.records.outbox.rows import Entry
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
-from receiver.outbox import successors
 from receiver.records import event_sql, quarantine, view_sql
+from receiver.records.outbox import successors
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
 
 if TYPE_CHECKING:

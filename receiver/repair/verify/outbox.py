@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.sdk import OrbitClient
-    from receiver.outbox.rows import Outbox
+    from receiver.records.outbox.rows import Outbox
 
 _LOST: Final = "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
 

@@ -6,8 +6,8 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidRequest
-from receiver.outbox.revocations import target
 from receiver.outbox.revoked import Lookup, Revoked
+from receiver.records.revocations.rows import target
 from receiver.records.revocations.statements import FIND
 from receiver.testing import apply, make_event, run_tasks
 from receiver.testing.results import QUEUE_ID

@@ -14,10 +14,10 @@ from receiver.flows import discards
 from receiver.handler.call import Handler
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import Store
-from receiver.outbox import claims
-from receiver.outbox.revocations import target
 from receiver.outbox.revoked import Lookup, Revoked
+from receiver.records.outbox import claims
 from receiver.records.outbox.inserts import query_for_keys
+from receiver.records.revocations.rows import target
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID

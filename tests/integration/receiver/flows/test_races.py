@@ -15,8 +15,8 @@ from receiver.flows.decision import failure_key
 from receiver.flows.end import Chord, End, Member, result_with, step_of
 from receiver.handler.mistakes import Mistakes
 from receiver.outbox.request import row_of
-from receiver.outbox.revocations import target
 from receiver.outbox.revoked import Lookup, Revoked
+from receiver.records.revocations.rows import target
 from receiver.restore.handler import ReplayHandler
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID

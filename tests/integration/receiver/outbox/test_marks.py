@@ -11,9 +11,10 @@ from sqlalchemy import text
 
 from orbit.runtime.throttle import Throttle
 from receiver import App, outbox
-from receiver.outbox import claims, marks, sending
-from receiver.outbox.claims import HELD, SendResult
+from receiver.outbox import marks, sending
 from receiver.outbox.relay import Relay
+from receiver.records.outbox import claims
+from receiver.records.outbox.claims import HELD, SendResult
 from receiver.records.outbox.states import RowState
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401

@@ -4,10 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from receiver.outbox import claims, rows
-from receiver.outbox.claims import SendResult
 from receiver.outbox.request import row_of
 from receiver.quarantine.notice import named_insert
+from receiver.records.outbox import claims, rows
+from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.states import RowState
 
 YEAR = timedelta(days=365)

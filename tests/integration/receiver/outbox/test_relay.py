@@ -14,8 +14,9 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
-from receiver.outbox import claims, marks, relay, rows
-from receiver.outbox.claims import HELD, SendResult
+from receiver.outbox import marks, relay
+from receiver.records.outbox import claims, rows
+from receiver.records.outbox.claims import HELD, SendResult
 from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped

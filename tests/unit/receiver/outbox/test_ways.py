@@ -3,8 +3,8 @@
 import pytest
 
 from receiver.outbox.activity import STANDBY_S
-from receiver.outbox.claims import FEW, Claimed, Due
 from receiver.outbox.ways import Chooser, Condition, Role, Way, sent_by_one
+from receiver.records.outbox.claims import FEW, Claimed, Due
 
 USUAL = Condition(is_fit=True, most_unclaimed=100, has_own_work=False)
 

@@ -9,7 +9,7 @@ from celery import chord
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from receiver.celery.messages import large
-from receiver.outbox.rows import Outbox
+from receiver.records.outbox.rows import Outbox
 from receiver.repair.prune import expiry
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.testing import run_tasks

@@ -6,7 +6,7 @@ import pytest
 
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
-from receiver.outbox.rows import Outbox
+from receiver.records.outbox.rows import Outbox
 from receiver.repair.prune import leftovers
 from tests.support.receiver import jobs
 from tests.support.receiver.commands import ran

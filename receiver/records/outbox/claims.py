@@ -15,8 +15,8 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
-from receiver.outbox import changed
 from receiver.records.access import sql
+from receiver.records.outbox import changed
 from receiver.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
 from receiver.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
 

@@ -11,8 +11,8 @@ import msgspec
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
-from receiver.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
 from receiver.records.access import Rows, sql
+from receiver.records.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
 from receiver.records.outbox.states import NO_QUEUE, REQUEST_TEXT, RowState
 
 if TYPE_CHECKING:

@@ -8,11 +8,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.outbox import changed
-from receiver.outbox.order import lateness
-from receiver.outbox.replayed import is_held, is_unchecked
 from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.event_sql import SELECT_SCOPES
+from receiver.records.outbox import changed
+from receiver.records.outbox.order import lateness
+from receiver.records.outbox.replayed import is_held, is_unchecked
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState, valid_time
 from receiver.records.outbox.transitions import DISCARD, RESUBMIT, RETRY
 from receiver.records.state import QUEUE_OF_EACH_RECEIVER, RECEIVED_QUEUES
