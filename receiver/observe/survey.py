@@ -14,18 +14,16 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from receiver.explanations import sentence
-from receiver.flows.reading import Flows
 from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
-from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.observe.signs import read_signs
 from receiver.observe.stalls.cancelled import Cancelled, cancelled_chords
 from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
 from receiver.observe.stalls.internal import failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
 from receiver.quarantine.rows import Quarantine
-from receiver.records.fence import is_paused
 from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
@@ -236,16 +234,10 @@ async def _database(
         if table not in tables.sizes:
             return f"there is no table {table}; {_NO_TABLE}"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
-    beat = BeatRows(lane, settings.scope, budget_s=ANSWER_S)
-    if lease := await beat.lease():
+    signs = found[SIGNS] = await read_signs(lane, settings, ANSWER_S)
+    if lease := signs["beat"]:
+        beat = BeatRows(lane, settings.scope, budget_s=ANSWER_S)
         found |= beat_fields(lease, [] if is_brief else await beat.entries(lease))
-    found[SIGNS] = {
-        "mistakes": await recorded(lane, settings),
-        "paused": bool(await is_paused(lane, settings.scope)),
-        "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
-        "flows": await Flows(lane, settings.credentials.queue_id, budget_s=ANSWER_S).overview(),
-        "beat": lease,
-    }
     found["quarantined"] = None
     if not await lane.read(check_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()

@@ -12,14 +12,12 @@ from orbit.mysql.pool import LanePool
 from orbit.page.share import uninterrupted
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
-from receiver.flows.reading import Flows, Overview
+from receiver.flows.reading import Flows
 from receiver.observe.backlog import Backlog, read_backlog
-from receiver.observe.beat import BeatRows
-from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
+from receiver.observe.signs import Signs, read_signs
 from receiver.quarantine.rows import Quarantine
-from receiver.records.fence import is_paused
-from receiver.records.outbox.rows import Outbox, Summary
+from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge
 
 if TYPE_CHECKING:
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import Entry
-    from receiver.records.beat.lease import Lease
     from receiver.records.queries import StoredEvent, Tables
     from receiver.settings import ConsumeSettings
 
@@ -68,11 +65,7 @@ class Stored(NamedTuple):
     oldest: datetime | None
     day: Day | None
     refused: list[Entry] | None
-    mistakes: list[Recorded]
-    paused: bool
-    unsent: Summary | None
-    flows: Overview | None
-    beat: Lease | None
+    signs: Signs
 
 
 class Day(NamedTuple):
@@ -143,19 +136,15 @@ class Facts:
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
-        mistakes = await recorded(self.lanes, self.settings)
-        paused = bool(await is_paused(self.lanes, self.settings.scope))
-        unsent = await self.outbox.summary()
-        flows = await self.flows.overview()
-        beat = await BeatRows(self.lanes, self.settings.scope, budget_s=ANSWER_S).lease()
+        signs = await read_signs(self.lanes, self.settings, ANSWER_S)
         try:
             if tables.searchable:
                 events = await self.queries.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.queries.times()
-                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent, flows, beat)
+                return Stored(tables, events, oldest, None, refused, signs)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused, mistakes, paused, unsent, flows, beat)
+        return Stored(tables, None, None, None, refused, signs)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

@@ -140,6 +140,7 @@ class Pages:
         )
         known = None if isinstance(stored, str) else stored
         refused = [] if known is None else known.refused or []
+        signs: Mapping[str, Any] = {} if known is None else known.signs
         wrong = problems(
             checks,
             stored if isinstance(stored, str) else None,
@@ -150,11 +151,7 @@ class Pages:
             gone=facts.monitor.loss.gone,
             doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
-            mistakes=() if known is None else known.mistakes,
-            paused=known is not None and known.paused,
-            outbox=None if known is None else known.unsent,
-            flows=None if known is None else known.flows,
-            beat=None if known is None else known.beat,
+            **signs,
         )
         return self._content(
             "overview.html",
@@ -167,7 +164,7 @@ class Pages:
             backlog=None if isinstance(backlog, str) else backlog,
             stored=known,
             reviews=reviews,
-            failed_chords=[] if known is None or known.flows is None else failed_chords(known.flows),
+            failed_chords=failed_chords(flows) if (flows := signs.get("flows")) else [],
             waiting=waiting,
             counted=COUNTED,
             charts=[

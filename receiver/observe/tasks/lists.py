@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from receiver.observe.tasks.reader import Reader, Task
+    from receiver.records.outbox.unsent import Unsent
 
 SEARCH_S: Final = 1.0
 _FEW: Final = 10
@@ -268,18 +269,19 @@ async def _in_orbit(reader: Reader, conditions: Mapping[str, Any], home: str | N
 
 
 async def _unsent(reader: Reader, state: RowState, queue_id: str, at: str, most: int) -> _Batch:
-    rows = await reader.outbox.page(state, queue_id, _pair_in(at), most)
-    own = [one for one in rows if one.entry.queue in reader.outbox.queue_ids and not one.is_machinery]
-    tasks = await reader.of_unsent(own)
-    found = [(_position(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
-    return _Batch(found, _position(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == most else None)
+    return await _of_rows(reader, await reader.outbox.page(state, queue_id, _pair_in(at), most), most)
 
 
 async def _next_to_send(reader: Reader, queue_id: str, _at: str, most: int) -> _Batch:
     """The oldest rows tell for how long a queue's tasks have waited."""
-    rows = await reader.outbox.next_to_send(queue_id, most)
-    own = [one for one in rows if one.entry.queue in reader.outbox.queue_ids and not one.is_machinery]
-    return _Batch([("", task) for task in await reader.of_unsent(own)], "" if len(rows) == most else None)
+    return await _of_rows(reader, await reader.outbox.next_to_send(queue_id, most), most)
+
+
+async def _of_rows(reader: Reader, rows: list[Unsent], most: int) -> _Batch:
+    own = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
+    tasks = await reader.of_unsent(own)
+    found = [(_position(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
+    return _Batch(found, _position(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == most else None)
 
 
 async def _held(reader: Reader, at: str, most: int) -> _Batch:

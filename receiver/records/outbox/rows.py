@@ -202,8 +202,7 @@ class Outbox:
         )
 
     async def _behind_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        last = await self._fetch(BEFORE_LATEST, state=RowState.SUBMITTED.value, queue_id=queue_id, count=0)
-        sent_at = valid_time(last[0][0]) if last else datetime.min  # noqa: DTZ901 - the columns have no zone
+        sent_at = await self._submitted_at(queue_id, 0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
             lateness(valid_time(created_at), valid_time(due_at), now, sent_at=sent_at, lease_s=LEASE_S)
@@ -302,11 +301,13 @@ class Outbox:
 
         Rows that name this queue and rows that name none are counted apart, and the later time is returned.
         """
-        times = []
-        for queue_id in (self._queue_id, NO_QUEUE):
-            reading = self._fetch(BEFORE_LATEST, state=RowState.SUBMITTED.value, queue_id=queue_id, count=count)
-            times += [valid_time(at) for (at,) in await if_migrated(reading) or ()]
-        return max(times, default=None)
+        times = [await self._submitted_at(queue_id, count) for queue_id in (self._queue_id, NO_QUEUE)]
+        return max(filter(None, times), default=None)
+
+    async def _submitted_at(self, queue_id: str, skipped: int) -> datetime | None:
+        state = RowState.SUBMITTED.value
+        found = await self._rows.fetch_if_migrated(BEFORE_LATEST, state=state, queue_id=queue_id, count=skipped)
+        return valid_time(found[0][0]) if found else None
 
     async def done(self, before: datetime) -> AsyncIterator[list[Entry]]:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""
