@@ -136,7 +136,7 @@ class _Conclusion:
             if Progress(in_outbox, reason, None, None, None, None).set_aside:
                 continue  # the result is that of another task with the same key
             reports[join_id][key] = joins.Report(events[key].state)
-            if in_outbox == "waiting":
+            if in_outbox == RowState.WAITING:
                 # The result has overtaken the relay's note of its task, without which `task.result` cannot find it.
                 followed.add(key)
         return reports, [_follow(key, events[key]) for key in sorted(followed)]
@@ -184,7 +184,7 @@ def _row_of(step: Step, event: Event) -> dict[str, Any]:
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,
         "bytes": len(step.request.encode()),
-        "state": "waiting" if step.reason is None else "refused",
+        "state": RowState.WAITING.value if step.reason is None else RowState.REFUSED.value,
         "at": event.occurred_at,
     }
 

@@ -23,7 +23,7 @@ from receiver.records.joins.states import FAILED, OPEN, PENDING, Join, State
 from receiver.records.outbox import blocked, transitions
 from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.replayed import is_unchecked
-from receiver.records.outbox.states import valid_time
+from receiver.records.outbox.states import RowState, valid_time
 from receiver.records.revocations import statements as revocations
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
         return not await tx.fetch(blocked.IS_BLOCKED, row)
     ((request, reason, created_at),) = found
     is_in_doubt = may_be_replay and is_unchecked(reason)
-    state, reason = ("refused", reason) if is_in_doubt else ("waiting", None)
+    state, reason = (RowState.REFUSED.value, reason) if is_in_doubt else (RowState.WAITING.value, None)
     # The row counts as new, so that it is neither late nor too old.
     await tx.execute(
         transitions.RELEASE, {**row, "state": state, "reason": reason, "head_start_s": _head_start_s(request, join)}

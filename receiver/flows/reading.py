@@ -27,8 +27,8 @@ from receiver.records.joins.states import (
     join_id_of,
 )
 from receiver.records.outbox import blocked
-from receiver.records.outbox.rows import CALL_S, MOST, NAMED
-from receiver.records.outbox.states import NO_QUEUE
+from receiver.records.outbox.rows import CALL_S, GROUPS, MOST, NAMED
+from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import FAILED_STEPS
 from receiver.records.revocations.rows import REVOKED
@@ -122,8 +122,8 @@ class Flows:
 
     async def overview(self, *, described: int = NAMED) -> Overview | None:
         """Return the flows that are not over, or None if there are none. The first few of each kind are described."""
-        groups = await self._fetch(blocked.QUEUES, most=MOST)
-        queues = [queue_id.decode(errors="replace") for is_blocked, queue_id in groups if is_blocked]
+        groups = await self._fetch(GROUPS)
+        queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.HAS_TABLES)) is None:
             return await self._without_tables(queues) if queues else None
         lost = await self.lost()

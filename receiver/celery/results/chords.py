@@ -29,6 +29,7 @@ from receiver.celery.sending.transactional import is_transactional
 from receiver.outbox.keys import key_for
 from receiver.records.joins import chords
 from receiver.records.joins.states import FAILED, SUCCEEDED, join_id_of
+from receiver.records.outbox.progress import IS_DISCARDED
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
@@ -128,7 +129,7 @@ def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector
             collector.closed.append(end["chord"])
         elif failed := [one for one, state in members if state == FAILED]:
             raise _failure_of(backend, end["chord"], failed)
-        elif alone.fetch(chords.IS_DISCARDED, {"key": end["key"]}):  # otherwise, a repair was quicker than this notice
+        elif alone.fetch(IS_DISCARDED, {"key": end["key"]}):  # otherwise, a repair was quicker than this notice
             _revoke(backend, following)
     except ChordError as error:
         _celerys_log.exception("Chord %r raised: %r", end["chord"], error)

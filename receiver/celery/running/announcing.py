@@ -20,6 +20,7 @@ from receiver.flows.end import result_with
 from receiver.outbox.request import task_in
 from receiver.records.joins.chords import STATE_AND_KEY
 from receiver.records.joins.states import State, join_id_of
+from receiver.records.outbox.progress import REQUEST_OF_KEY
 from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 
 CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 """The code of a chord's task whose join lacks members."""
-
-_REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
 
 
 async def send(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
@@ -55,7 +54,7 @@ async def send(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -
 
 
 async def _message_of(tx: Transaction, event: Event) -> Message | None:
-    for (request,) in await tx.fetch(_REQUEST, {"key": event.key}):
+    for (request,) in await tx.fetch(REQUEST_OF_KEY, {"key": event.key}):
         sent = task_in(request, event.queue_id)
         if sent.payload_version == PAYLOAD_VERSION:
             message: Message = json.loads(bytes(sent.payload))

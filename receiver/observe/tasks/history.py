@@ -20,9 +20,10 @@ from receiver.observe.find import told_by
 from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
 from receiver.observe.tasks.state import Place, is_replaced, without_outcome
 from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import Rows, if_migrated
 from receiver.records.outbox.states import RowState
 from receiver.records.results.rows import stored_id
+from receiver.records.results.statements import WRITER_OF_STATE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,9 +37,6 @@ if TYPE_CHECKING:
 AUDITED: Final = 10
 """People's decisions are read for so many of the last runs."""
 _ATTEMPTS_MOST: Final = 100
-
-WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
-"""The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
 
 
 class History(NamedTuple):
@@ -133,7 +131,7 @@ async def _in_outbox(reader: Reader, text: str) -> Task | None:
 async def find_earlier_step(reader: Reader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
-    rows = await if_migrated(Rows(reader.lanes, {}, ANSWER_S).fetch(WRITER_OF_STATE, ids=ids))
+    rows = await Rows(reader.lanes, {}, ANSWER_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
     found = await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
     return found and await _last_run(reader, found)
 

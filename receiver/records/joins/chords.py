@@ -40,9 +40,6 @@ _ADD: Final = (
 )
 RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
 STATE_AND_KEY: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
-IS_DISCARDED: Final = (
-    "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key = %(key)s AND state = 'discarded' LIMIT 1"
-)
 MEMBERS: Final = (
     "SELECT m.member_id, m.position, m.state FROM receiver_joins AS j"
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"

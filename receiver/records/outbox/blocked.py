@@ -5,7 +5,8 @@ from typing import Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS
 from receiver.records.access import Rows, sql
-from receiver.records.joins.states import AFTER, State, id_of_after, join_id_of
+from receiver.records.joins.states import AFTER, id_of_after, join_id_of
+from receiver.records.joins.states import State as JoinState
 from receiver.records.outbox.states import (
     AFTER_KEYS,
     CHECK_LONGEST_S,
@@ -13,6 +14,7 @@ from receiver.records.outbox.states import (
     HAS_AFTER_KEYS,
     HAS_VALID_KEY,
     REQUEST_BYTES,
+    RowState,
 )
 from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
 
@@ -21,9 +23,8 @@ ROWS: Final = 50
 SEARCHED: Final = 10_000
 """What has no index is only searched among so many of the newest chords."""
 
-_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
 _NEW_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
-_BLOCKED: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = 'blocked' AND queue_id = $queue_id"
+_IN_QUEUE: Final = f"FORCE INDEX (by_state) WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id"
 _IN_PAYLOAD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
 IS_CANCELLED: Final = (
     "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
@@ -38,19 +39,19 @@ _NEW_AT_ONCE: Final = 5
 
 LOCK_DUE: Final = sql(
     f"SELECT operation_key, queue_id, {_NEW_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
-    " WHERE state = 'blocked' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
+    f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
     f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {ROWS} FOR UPDATE SKIP LOCKED"
 )
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
-    f" WHERE state = '{State.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {ROWS})"
+    f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {ROWS})"
     f" UNION (SELECT o.operation_key, o.queue_id, {_NEW_BYTES} FROM"
     " (SELECT kind, target, queue_id, revoked_at FROM receiver_revocations FORCE INDEX (by_time)"
     f" WHERE revoked_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND)"
     f" ORDER BY revoked_at DESC LIMIT {_CANCELLATIONS}) AS r"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target"
     " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
-    " AND o.state = 'blocked' AND r.revoked_at >= o.created_at)"
+    f" AND o.state = '{RowState.BLOCKED}' AND r.revoked_at >= o.created_at)"
 )
 CANCELLED: Final = sql(
     "SELECT o.operation_key FROM receiver_revocations AS r FORCE INDEX (PRIMARY)"
@@ -58,54 +59,56 @@ CANCELLED: Final = sql(
     " WHERE r.kind = 'key' AND r.target IN ($keys) AND r.queue_id IN ($own, '') AND r.revoked_at >= o.created_at"
 )
 TRY_LOCK_KEYS: Final = sql(
-    f"SELECT {AFTER_KEYS} FROM {_BY_KEY} {BLOCKED_ROW} AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
+    f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
+    f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
-LOCK_ROW: Final = sql(f"SELECT 1 FROM {_BY_KEY} {BLOCKED_ROW} FOR UPDATE")
-_TASK: Final = f"SELECT CAST(request AS BINARY), reason, created_at FROM {_BY_KEY} {RELEASABLE_ROW}"
+LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
+_TASK: Final = (
+    f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
+)
 LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE")
 TRY_LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE SKIP LOCKED")
-IS_BLOCKED: Final = sql(f"SELECT 1 FROM {_BY_KEY} {RELEASABLE_ROW}")
+IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
 
 # The pages, `status` and pruning, which lock nothing here.
 
-QUEUES: Final = sql(
-    "SELECT state = 'blocked', CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT $most"
-)
-"""The texts of an edited row need not be valid UTF-8."""
 COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
-    f" FROM (SELECT created_at FROM {_BLOCKED} LIMIT $most) AS found"
+    f" FROM (SELECT created_at FROM receiver_outbox {_IN_QUEUE} LIMIT $most) AS found"
 )
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
-    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM {_BLOCKED}"
+    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {_IN_QUEUE}"
     f" AND due_at <= ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND) ORDER BY due_at LIMIT $most) AS o"
     f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER}', o.operation_key, ' ', o.queue_id))"
-    " AND j.state IN ('waiting', 'held')"
+    f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
 """How many rows with `after` have no join yet, and for how many seconds a check is overdue. A check that fails has
 postponed its row all the same, so a row without a join is late by its whole age."""
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
     + ", ".join(_IN_PAYLOAD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
-    + " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = 'blocked'"
+    + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
 """The columns of `Names`."""
 BY_CALLBACK: Final = sql(
-    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM {_BLOCKED}"
+    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_IN_QUEUE}"
     f" ORDER BY due_at DESC LIMIT {SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
 """No check of a chord is ever due, so the chords are the last of the blocked rows."""
-NEW_KEYS: Final = sql(f"SELECT {AFTER_KEYS} FROM {_BY_KEY} WHERE operation_key = $key AND queue_id = $queue_id")
+NEW_KEYS: Final = sql(
+    f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    " WHERE operation_key = $key AND queue_id = $queue_id"
+)
 TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
 NEW_KEYS_PAGE: Final = sql(
-    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM {_BLOCKED}"
+    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_IN_QUEUE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
     f" ORDER BY due_at, operation_key LIMIT {_NEW_AT_ONCE}"
@@ -113,7 +116,7 @@ NEW_KEYS_PAGE: Final = sql(
 ANNOUNCED: Final = sql(
     "SELECT operation_key, "
     + ", ".join(_IN_PAYLOAD.format(path) for path in ("end.state", "end.code", "end.chord"))
-    + f" FROM {_BY_KEY} WHERE operation_key IN ($keys)"
+    + " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
 
 REQUESTS: Final = sql(
@@ -124,8 +127,8 @@ _KEYS: Final = (
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
 )
 LIVE_KEYS: Final = sql(
-    f"({_KEYS} AND state IN ('waiting', 'refused') LIMIT $most)"
-    f" UNION ALL ({_KEYS} AND state = 'submitted' AND due_at >= $since LIMIT $most)"
+    f"({_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}') LIMIT $most)"
+    f" UNION ALL ({_KEYS} AND state = '{RowState.SUBMITTED}' AND due_at >= $since LIMIT $most)"
 )
 """A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
 

@@ -1,4 +1,5 @@
 """How far the task with a key has come, from its row in the outbox to its stored result. No I/O."""
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -15,11 +16,17 @@ if TYPE_CHECKING:
 _QUEUES_MOST: Final = 10
 """A key has a row for each queue that was named with it, and one for no queue. Orbit makes one task of them."""
 
+IS_DISCARDED: Final = (
+    "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    f" WHERE operation_key = %(key)s AND state = '{RowState.DISCARDED}' LIMIT 1"
+)
+REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
+
 
 def query(*, with_request: bool = False) -> str:
     """Return the query for the rows of `Progress`. It reads each table by its primary key."""
     return (
-        f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"  # noqa: S608
+        f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
         " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"
         " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
         " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"

@@ -3,6 +3,7 @@
 The application locks the row of each known key that it submits, in any order. If we held one row and waited for
 another, MySQL could end the application's transaction as a deadlock. So a locked row is left for the next pass.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -24,7 +25,10 @@ if TYPE_CHECKING:
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
 )
-_THESE: Final = "WHERE o.operation_key IN ($keys) AND o.state IN ('submitted', 'discarded', 'blocked')"
+_THESE: Final = (
+    "WHERE o.operation_key IN ($keys)"
+    f" AND o.state IN ('{RowState.SUBMITTED}', '{RowState.DISCARDED}', '{RowState.BLOCKED}')"
+)
 _ITS_INDEX_ENTRY: Final = (
     "STRAIGHT_JOIN receiver_outbox AS entry FORCE INDEX (by_state) ON entry.state = o.state"
     " AND entry.queue_id = o.queue_id AND entry.due_at = o.due_at AND entry.operation_key = o.operation_key"
@@ -41,10 +45,11 @@ SIZES: Final = sql(
 
 WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
-    " WHERE state = 'waiting' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
+    f" WHERE state = '{RowState.WAITING}' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
 )
 WITHOUT_SUCCESS: Final = sql(
-    "SELECT o.operation_key, o.request_bytes, o.state <> 'discarded' AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
+    f"SELECT o.operation_key, o.request_bytes, o.state <> '{RowState.DISCARDED}'"
+    " AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
     " AS v FORCE INDEX (PRIMARY) WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
     " AND v.state = 'SUCCEEDED' AND v.updated_at < $begun) FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"

@@ -44,4 +44,8 @@ REFERENCES: Final = sql(
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")
 UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
 POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_THIS}")
+
+WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
+"""The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
+
 DELETE: Final = sql(f"DELETE FROM receiver_results {_THIS}")
