@@ -93,7 +93,7 @@ AWAITED: Final = sql(
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
     f" FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id AND m.run = j.run AND m.state = '{PENDING}'"
-    " ORDER BY m.member_id LIMIT 1)"
+    " ORDER BY m.join_id, m.member_id LIMIT 1)"  # without join_id, MySQL would read and sort all members
     " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND o.state = 'submitted' AND o.reason IS NULL"
     " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"

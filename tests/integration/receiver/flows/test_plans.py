@@ -15,7 +15,10 @@ from receiver.handler.call import Handler
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import Store
 from receiver.outbox.revoked import Lookup, Revoked
-from receiver.records.outbox import claims
+from receiver.records.access import LONG_AGO, Rows
+from receiver.records.joins import lookups
+from receiver.records.joins.states import id_of_after
+from receiver.records.outbox import blocked, claims
 from receiver.records.outbox.inserts import query_for_keys
 from receiver.records.revocations.rows import target
 from receiver.settings import DEFAULT_NAME
@@ -122,3 +125,29 @@ async def test_large_joins_do_not_share_the_time_of_one_transaction(flows):
     assert [len(call.args[1]["ids"]) for call in sent.call_args_list if "receiver_members" in call.args[0].text] == [
         1
     ] * 4
+
+
+async def test_the_search_for_stalled_flows_reads_no_more_than_it_asks_for(flows):
+    await fill(flows)
+    await flows.joined(*(task(f"open-{number}", *map(key_of, range(number, 200))) for number in range(10)))
+    await flows.sql("ANALYZE TABLE receiver_outbox, receiver_joins, receiver_members, receiver_task_views")
+    keys = [f"open-{number}" for number in range(10)]
+    ids = [id_of_after(key, QUEUE_ID) for key in keys]
+    rows = Rows(flows.lane(), {"queue_id": QUEUE_ID}, budget_s=30)
+    for statement, values, expected in (
+        (lookups.OLDEST, {"state": "waiting", "most": 10}, 10),
+        (lookups.BY_ID, {"ids": ids}, 10),
+        (lookups.BY_KEY, {"state": "waiting", "keys": keys}, 10),
+        (lookups.AWAITED, {"ids": ids, "names": [DEFAULT_NAME]}, 10),
+        (lookups.HAS_POSITION, {"id": ids[0], "run": 1, "position": 199}, 0),
+        (lookups.HAS_ENDED, {"id": ids[0], "run": 1, "member": key_of(0)}, 0),
+        (blocked.LIVE_KEYS, {"since": LONG_AGO, "most": 10}, 10),
+        (blocked.LIVE_KEYS, {"since": await rows.now(), "most": 10}, 0),
+        (blocked.ANNOUNCED, {"keys": keys}, 10),
+        (blocked.REQUESTS, {"keys": keys}, 10),
+    ):
+        reads = {}
+        async with counted(flows, reads, "rows"):
+            assert len(await rows.fetch(statement, **values)) == expected, statement.text
+        # The key of a join has no index, so the newest joins are copied and then searched.
+        assert reads["rows"] < (3 * blocked.SEARCHED if statement is lookups.BY_KEY else 1000), statement.text
