@@ -16,6 +16,7 @@ from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.records.access import Rows
+from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.expiry import remove_expired
@@ -24,7 +25,7 @@ from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.steps import outbox_batches, remove_entries
+from receiver.repair.prune.steps import outbox_batches
 from receiver.repair.verify.reading import Reader
 from receiver.restore.gone import Gone
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure

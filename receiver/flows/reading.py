@@ -18,6 +18,7 @@ from receiver.records.joins import lookups
 from receiver.records.joins.states import (
     CHORD,
     FAILED,
+    HOLDING,
     MISSING,
     OPEN,
     PENDING,
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
 _TASK_RAISED: Final = "TASK_RAISED"
 _NO_RUN: Final = 0
 """Marks a join that is not stored."""
-_HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
 
 
 class Member(NamedTuple):
@@ -147,8 +147,7 @@ class Flows:
 
     async def lost(self) -> tuple[Flow, ...]:
         """Return this queue's chords whose members have ended, although the chord itself was never written."""
-        rows = await self._fetch(lookups.IN_STATE, state=State.UNKNOWN.value, most=MOST)
-        found = [Flow(Join._make(row[:-2])) for row in rows]
+        found = [Flow(row.join) for row in await lookups.newest(self._rows, State.UNKNOWN, MOST)]
         return tuple(one for one in found if one.chord and one.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
@@ -157,9 +156,8 @@ class Flows:
 
     async def _stuck(self) -> list[Flow]:
         """A task whose cancellation is pending needs nobody, because its next check ends it."""
-        rows = await self._fetch(lookups.IN_STATE, state=State.HELD.value, most=MOST)
-        rows += await self._fetch(lookups.IN_STATE, state=State.FAILED.value, most=MOST)
-        return [Flow(Join._make(join)) for *join, is_blocked, is_cancelled in rows if is_blocked and not is_cancelled]
+        rows = await lookups.newest(self._rows, State.HELD, MOST) + await lookups.newest(self._rows, State.FAILED, MOST)
+        return [Flow(row.join) for row in rows if row.is_blocked and not row.is_cancelled]
 
     async def first_described(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
         """Add their names and holders to the first `count` flows. The others only have their joins."""
@@ -213,7 +211,7 @@ class Flows:
             return flow._replace(held_by=await self._members(join, [SUCCEEDED, FAILED]))
         if join.state not in {State.HELD, State.FAILED}:
             return flow
-        members = await self._members(join, [MISSING] if join.any_end else _HOLDING)
+        members = await self._members(join, [MISSING] if join.any_end else HOLDING)
         if join.is_chord:
             return flow._replace(held_by=await self._failed_steps(members))
         rows = await self._fetch(blocked.TASKS_OF_KEYS, ids=[one.id for one in members], queue_id=join.queue_id)

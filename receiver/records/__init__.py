@@ -16,4 +16,7 @@ beat/                 who runs Celery's scheduler, and its entries
 revocations/          the tasks that an application has cancelled
 testing               the SQL for the tests of applications
 outbox/               the tasks that an application has committed
+bodies/               the messages that are too large for the outbox
+joins/                what a blocked task waits for
+results/              Celery's result backend
 """

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
-_NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
+NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
 _DRIVERS_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
@@ -60,7 +60,7 @@ class Rows:
 
     async def now(self) -> datetime:
         """Return the time by the database's clock."""
-        found: datetime = (await self.fetch(_NOW))[0][0]
+        found: datetime = (await self.fetch(NOW))[0][0]
         return found
 
     async def pages(self, statement: Statement, most: int, **given: Parameter) -> AsyncIterator[list[tuple[Any, ...]]]:

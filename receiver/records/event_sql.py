@@ -8,10 +8,11 @@ Every transaction locks events before views, each in the order of their keys. Pr
 """
 # ruff: noqa: S608 - only constants are formatted
 
-from typing import Final
+from datetime import datetime
+from typing import Final, NamedTuple
 
-from orbit.mysql.statement import Statement
 from receiver.records.access import sql
+from receiver.records.outbox import successors
 from receiver.records.schema import TASK_OF_EVENT
 
 # The index by_time also begins with the scope. If MySQL chose it, it would sort the inbox for each page, or lock other
@@ -72,8 +73,8 @@ INDEXES: Final = sql(
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
 INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
+TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
 _SEARCH: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
-NOW: Final = sql("SELECT UTC_TIMESTAMP(6)")
 TIMES: Final = sql(f"{_SEARCH} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
 NEWEST: Final = sql(f"{_SEARCH} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count")
 OLDER: Final = sql(
@@ -109,12 +110,16 @@ EVENTS_OF_TASK: Final = sql(
     f"SELECT event_id FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND $scope LIMIT $most"
 )
 _JSON: Final = "IF(JSON_VALID(event), event, NULL)"
+DESCRIBE: Final = sql(
+    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
+    f" JSON_VALUE({_JSON}, '$.labels.{successors.LABEL}'), LENGTH(event)"
+    f" FROM {_BY_ID} WHERE $scope AND event_id IN ($event_ids)"
+)
 
 
-def describing(label: str) -> Statement:
-    """Return the query for the task, key, original task, one label and the size of some events."""
-    return sql(
-        f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
-        f" JSON_VALUE({_JSON}, '$.labels.{label}'), LENGTH(event)"
-        " FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope AND event_id IN ($event_ids)"
-    )
+class Stored(NamedTuple):
+    """A row of OLD_EVENTS."""
+
+    accepted_at: datetime
+    event_id: str
+    task_id: bytes

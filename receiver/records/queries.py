@@ -15,7 +15,7 @@ import msgspec
 from orbit.mysql.errors import TOOK_TOO_LONG, DatabaseError
 from orbit.mysql.statement import Statement
 from receiver.records import event_sql, view_sql
-from receiver.records.access import Rows
+from receiver.records.access import NOW, Rows
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -154,7 +154,7 @@ class Queries:
 
         async def work(tx: Transaction) -> Tables:
             await tx.execute(_FRESH)
-            ((now,),) = await tx.fetch(event_sql.NOW)
+            ((now,),) = await tx.fetch(NOW)
             sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
             indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
             return Tables(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))

@@ -7,7 +7,8 @@ Views are locked after events, in the order of their keys.
 """
 # ruff: noqa: S608 - only constants are formatted
 
-from typing import Final
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from receiver.records.access import sql
 
@@ -59,3 +60,12 @@ SIZES: Final = sql(
     "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
+
+
+class ViewState(NamedTuple):
+    """A row of STATES."""
+
+    task_id: str
+    state: str
+    updated_at: datetime
+    applied_events: int

@@ -1,7 +1,7 @@
 """Read joins and members without locks: for counting, for the pages and `status`, and for what pruning must keep."""
 # ruff: noqa: S608 - only constants are formatted
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from receiver.records.access import Rows, sql
 from receiver.records.joins.states import AFTER, CHORD, COLUMNS, MISSING, PENDING, SUCCEEDED, Join, State
@@ -36,7 +36,6 @@ IN_STATE: Final = sql(
     f" FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
     f" LEFT JOIN {_ITS_ROW} ORDER BY j.changed_at DESC"
 )
-"""The newest joins in a state, each with whether its row is blocked, and whether its task is cancelled."""
 OLDEST: Final = sql(
     f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_BY_STATE} ORDER BY changed_at LIMIT $most) AS j"
     f" LEFT JOIN {_ITS_ROW}"
@@ -100,6 +99,20 @@ AWAITED: Final = sql(
 )
 """The first pending member of each task with `after`, if its result must come from Orbit. One member is enough: either
 it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
+
+
+class Listed(NamedTuple):
+    """A join, with whether its row is blocked, and whether its task is cancelled."""
+
+    join: Join
+    is_blocked: bool
+    is_cancelled: bool
+
+
+async def newest(rows: Rows, state: State, most: int) -> list[Listed]:
+    """Return the newest joins in a state, or none without the tables. Raises NotCommitted. Safe to cancel."""
+    found = await rows.fetch_if_migrated(IN_STATE, state=state.value, most=most)
+    return [Listed(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in found]
 
 
 async def read(rows: Rows, ids: list[str]) -> list[Join]:

@@ -12,6 +12,8 @@ MISSING: Final = "MISSING"
 SUCCEEDED: Final = "SUCCEEDED"
 FAILED: Final = "FAILED"
 """States of a member. Each one but the first two is an end. The others are those of `TaskResult`."""
+HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
+"""The states of a member that keep a task from starting until an operator acts."""
 
 
 class State(StrEnum):

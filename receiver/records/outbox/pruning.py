@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
     from receiver.records.access import Rows
+    from receiver.records.outbox.rows import Entry
 
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -100,3 +101,10 @@ async def lock_submitted(tx: Transaction, queue_id: str, keys: Sequence[str], ta
 async def delete(tx: Transaction, locked: Sequence[Row]) -> int:
     """Delete rows that this transaction has locked. Return their number."""
     return await execute_each(tx, transitions.DELETE, locked)
+
+
+async def remove_entries(entries: Sequence[Entry], tx: Transaction) -> int:
+    """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
+    wanted = {Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
+    locked = map(Row._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))
+    return await delete(tx, [one for one in locked if one in wanted])

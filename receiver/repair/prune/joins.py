@@ -18,10 +18,11 @@ from orbit.runtime.logs import get_logger
 from receiver.records.access import LONG_AGO, if_migrated, keyset_pages
 from receiver.records.joins import pruning
 from receiver.records.joins.states import CHORD, OPEN, SUCCEEDED, State
+from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
 from receiver.repair.prune.chords import Chord, beyond_repair
 from receiver.repair.prune.removal import BATCH
-from receiver.repair.prune.steps import Cleanup, can_run, outbox_batches, paced, remove_entries
+from receiver.repair.prune.steps import Cleanup, can_run, outbox_batches, paced
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence

@@ -14,7 +14,6 @@ from receiver.config.retention import RETENTION_VARIABLE
 from receiver.records import event_sql, state
 from receiver.records.access import Rows
 from receiver.records.privileges import delete_nothing
-from receiver.records.schema import TASK_OF_EVENT
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -23,10 +22,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 _TABLES: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine", "receiver_outbox")
-_INDEXES: Final = {
-    "by_time": event_sql.INDEX,
-    "by_task": f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))",
-}
+_INDEXES: Final = {"by_time": event_sql.INDEX, "by_task": event_sql.TASK_INDEX}
 _PERMISSIONS: Final = (Permission.QUEUES_MANAGE, Permission.TASKS_READ)
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 

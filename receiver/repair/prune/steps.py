@@ -47,13 +47,6 @@ async def outbox_batches(rows: Rows, entries: Sequence[Entry]) -> list[list[Entr
     return list(batches((one, size_of[one.key]) for one in entries))
 
 
-async def remove_entries(entries: Sequence[Entry], tx: Transaction) -> int:
-    """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
-    wanted = {outbox.Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
-    locked = map(outbox.Row._make, await tx.fetch(outbox.LOCK, {"keys": [one.key for one in entries]}))
-    return await outbox.delete(tx, [one for one in locked if one in wanted])
-
-
 async def can_run(client: OrbitClient, key: str) -> bool:
     """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
     page = await client.find_tasks(key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import UNSET
 
@@ -14,14 +14,16 @@ from orbit.sdk import ErrorCode, HTTPError
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql, quarantine, state, view_sql
 from receiver.records.access import LONG_AGO, Rows, keyset_pages
+from receiver.records.event_sql import Stored
 from receiver.records.outbox import pruning as outbox
+from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.quarantine import State as EntryState
 from receiver.repair.prune import tasks
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
-from receiver.repair.prune.steps import Cleanup, outbox_batches, paced, remove_entries
+from receiver.repair.prune.steps import Cleanup, outbox_batches, paced
 from receiver.restore.deliveries import events_in_orbit
 from receiver.restore.gone import Gone
 from receiver.restore.lost_tasks import removed_tasks
@@ -48,12 +50,6 @@ _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUN
 """The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
 
 T = TypeVar("T")
-
-
-class _Stored(NamedTuple):
-    accepted_at: datetime
-    event_id: str
-    task_id: bytes
 
 
 async def _events_of(rows: Rows, task_id: str) -> list[str]:
@@ -103,7 +99,7 @@ class Sweep(Cleanup):
         held: datetime | None = None
         fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE)
         async for found in keyset_pages(fetch, at=since, after=""):
-            page = [_Stored(*row) for row in found]
+            page = [Stored(*row) for row in found]
             waiting = await paced(self._remove_among(rows, page))
             if waiting and held is None:
                 held = waiting[0].accepted_at
@@ -112,22 +108,23 @@ class Sweep(Cleanup):
                 break
         return held
 
-    async def _remove_among(self, rows: Rows, page: Sequence[_Stored]) -> list[_Stored]:
+    async def _remove_among(self, rows: Rows, page: Sequence[Stored]) -> list[Stored]:
         """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
         task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
-        views = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_ids.values())))
-        staying = {task_id for task_id, ended_as, at, _ in views if not self._cutoffs.is_due(ended_as, at)}
+        found = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_ids.values())))
+        views = [view_sql.ViewState._make(row) for row in found]
+        staying = {view.task_id for view in views if not self._cutoffs.is_due(view.state, view.updated_at)}
         due = [one for one in page if task_ids[one.event_id] not in staying]
         kept = await self._in_orbit([one.event_id for one in due])
         gone = [one.event_id for one in due if one.event_id not in kept]
         # A task that needed a review has an earlier event, which an earlier pass had to leave.
-        several = {task_id for task_id, _, _, events in views if events > 1}
+        several = {view.task_id for view in views if view.applied_events > 1}
         for task_id in several.intersection(task_ids[one] for one in gone):
             gone += await _events_of(rows, task_id)
         left = await self._remove_histories(rows, await self._with_originals(rows, gone))
         waiting = [one for one in due if one.event_id in kept or task_ids[one.event_id] in left]
         # Orbit keeps an open review however much else it removes, and each pass reads such old events anyway.
-        reviews = {task_id for task_id, ended_as, _, _ in views if ended_as == "NEEDS_REVIEW"}
+        reviews = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
         return [one for one in waiting if task_ids[one.event_id] not in reviews]
 
     async def _with_originals(self, rows: Rows, event_ids: list[str]) -> dict[str, list[tasks.Described]]:

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.records.access import Rows
 
-_DESCRIBE: Final = event_sql.describing(successors.LABEL)
-
 
 class _About(msgspec.Struct):
     task_id: str
@@ -70,7 +68,7 @@ async def describe(rows: Rows, event_ids: list[str], *, has_quarantine: bool) ->
     """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
     found = [
         Described(event_id, task_id.decode(errors="replace"), *rest)
-        for event_id, task_id, *rest in await rows.fetch(_DESCRIBE, event_ids=event_ids)
+        for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
     ]
     others = await rows.fetch(view_sql.SIZES, task_ids=[one.task_id for one in found])
     if has_quarantine:

@@ -26,7 +26,7 @@ from orbit.protocol.events.event import Event
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import CALL_S
 from receiver.records import event_sql, state
-from receiver.records.access import Rows
+from receiver.records.access import NOW, Rows
 from receiver.records.body import Body, body_of
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import overtakes
@@ -122,7 +122,7 @@ class Run:
             self._home = homes[-1] if homes else self._scope
             if is_oceanbase(await read_version(tx)):
                 self._further = _FURTHER_ON_OCEANBASE
-            ((now,),) = await tx.fetch(event_sql.NOW)
+            ((now,),) = await tx.fetch(NOW)
             self._begun, self._since = now, now - _INSERT_TAKES
             value = msgspec.json.encode(Position(now, by_time=True)).decode()
             await state.setdefault(tx, self._home, self._name, value)
@@ -156,7 +156,7 @@ class Run:
             return position
         # The transaction has locked none of the user's rows yet, so it can wait for receivers without a deadlock. Later
         # queries then need not go back as far.
-        ((now,),) = await tx.fetch(event_sql.NOW)
+        ((now,),) = await tx.fetch(NOW)
         await self._new_events(tx, event_sql.ALL_SINCE)
         self._since = max(self._begun, now - _INSERT_TAKES)
         batch = self._index.batch(position.after, self._subjects, _BATCH_SIZE)
