@@ -10,6 +10,7 @@ repair/             reprocess, verify and prune
 restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
+receipts/           `once`, with which a task's own transaction commits once
 explanations        what to tell a person about an error of the database or of Orbit
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
@@ -52,6 +53,7 @@ __all__ = [
     "include_name",
     "include_name_embedded",
     "metadata",
+    "once",
     "outbox",
 ]
 
@@ -62,6 +64,7 @@ if TYPE_CHECKING:
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
+    from receiver.receipts.decorator import once
     from receiver.records.schema import include_name, include_name_embedded, metadata
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
@@ -75,6 +78,7 @@ else:
             "receiver.handler.transaction": "SyncTransaction Transaction",
             "receiver.records.schema": "include_name include_name_embedded metadata",
             "receiver.outbox.progress": "TaskResult",
+            "receiver.receipts.decorator": "once",
             "receiver.service": "Receiver",
             "receiver.setup.binding": "BindingRefused",
         },

@@ -23,7 +23,7 @@ from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
-from receiver.app import encrypted, exactly_once
+from receiver.app import encrypted, exactly_once, once
 from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
@@ -188,8 +188,12 @@ class App(Router, WorkerRunner):
             raise TypeError('give the task a name that will never change, as in @app.task("shop.charge")')
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            implied = exactly_once.OPTIONS if options.get("exactly_once") else {}
-            task = self._define(name, function, {**self._task_defaults(), **implied, **options})
+            defaults = self._task_defaults()
+            if options.get("exactly_once"):
+                defaults = {**defaults, **exactly_once.OPTIONS}
+            elif once.is_wholly_once(function):
+                defaults = {"max_attempts": once.ATTEMPTS, **defaults, "idempotent": True}
+            task = self._define(name, function, {**defaults, **options})
             self.note_task(name, task.queue_name)
             return task
 

@@ -85,6 +85,10 @@ class Extension:
         """Return the option `encrypted` of the framework's tasks, by their names."""
         return {}
 
+    def only_sends_task(self, callback: object) -> bool:
+        """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction."""
+        return False
+
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Apply the framework's settings to the App's worker. Raises InvalidConfiguration."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 from functools import cache, cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
@@ -77,7 +78,8 @@ class Task(Generic[T, R, F]):
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
         shown = exactly_once.without_tx(function) if self.exactly_once else function
-        self._typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        self._typed = dataclasses.replace(typed, is_idempotent=options.get("idempotent") is True)
         self._retry_on = retry_on
         self.handler, self.body = self._forms_for(self._typed)
         """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""

@@ -24,11 +24,11 @@ from kombu.utils.functional import LRUCache
 
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps
-from receiver.celery.exactly_once import errbacks
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.celery.results import chords, contents, members
 from receiver.celery.sending import alone, collecting
+from receiver.celery.tracer import errbacks
 from receiver.flows.end import State
 from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results

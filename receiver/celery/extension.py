@@ -76,6 +76,14 @@ class CeleryExtension(Extension):
 
         return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
+    def only_sends_task(self, callback: object) -> bool:
+        """Recognise the callback of `delay_on_commit`."""
+        if "celery" not in sys.modules:
+            return False
+        from receiver.celery.sending.transactional import would_join
+
+        return would_join(callback)
+
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Follow the settings of Celery's worker."""
         if app.celery is None:

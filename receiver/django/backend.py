@@ -18,8 +18,10 @@ from orbit import sdk
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
+from orbit.sdk.runner.current import ATTEMPT, Stopped
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app import once
 from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
 from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import outbox, sending, task_results
@@ -134,6 +136,8 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if start is not None and timezone.is_naive(start):
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
+        if once.is_wholly_once(task.func):
+            options = {"max_attempts": once.ATTEMPTS, **options, "idempotent": True}
         try:
             # With empty QUEUES, Django allows any name, which no worker could know.
             self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
@@ -199,6 +203,8 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
         _note_error(ended, error)
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=ended) from error
     backend = result.task.get_backend()
+    if (attempt := ATTEMPT.get()) is not None:
+        attempt.is_idempotent = backend.options.get("idempotent", False)
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
@@ -206,7 +212,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
             ended.return_value = api.normalize_json(result.task.call(*first, *result.args, **result.kwargs))
         ended.finished_at = timezone.now()
         _require_storable(ended)
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, Stopped):
         raise
     except BaseException as error:
         _note_error(ended, error)

@@ -99,7 +99,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] 
         with connection.cursor() as cursor:
             cursor.execute(_for_outbox(query_for_keys(keys, row["queue_id"]), connection), ())
             after.require_found(keys, cursor.fetchall())
-    database, sql = _database_of(connection), insert_for(row)
+    database, sql = database_of(connection), insert_for(row)
     if _is_shared() is not None or not database:
         execute([*before, (sql, row)], connection)
     else:
@@ -130,7 +130,7 @@ def _for_outbox(sql: str, connection: Any) -> str:
     """Return a statement that uses the right database, also after the application has changed to a tenant's."""
     if not _is_shared():
         return sql
-    if not (database := _database_of(connection)):
+    if not (database := database_of(connection)):
         raise ImproperlyConfigured(f"{tenants.VARIABLE} needs a NAME in DATABASES[{alias()!r}]")
     return tenants.qualified(sql, database.replace("%", "%%"))
 
@@ -139,7 +139,7 @@ def _is_shared() -> bool | None:
     return tenants.is_shared(getattr(settings, tenants.VARIABLE, None))
 
 
-def _database_of(connection: Any) -> str:
+def database_of(connection: Any) -> str:
     """Return the database in a connection's settings. It is empty if only an option file names it."""
     options = connection.settings_dict["OPTIONS"]
     return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")

@@ -12,6 +12,7 @@ state                 the receiver's notes in `receiver_state`
 quarantine            the events that were refused
 fence                 the row that shows a restore
 control               the commands and replies of Celery's remote control
+receipts              the calls of `once` that have committed
 beat/                 who runs Celery's scheduler, and its entries
 revocations/          the tasks that an application has cancelled
 testing               the SQL for the tests of applications

@@ -26,5 +26,6 @@ DELETE_ALL: Final = {
         "receiver_results",
         "receiver_joins",
         "receiver_members",
+        "receiver_receipts",
     )
 }

@@ -21,6 +21,7 @@ from orbit.protocol.worker.frames import Capability
 from orbit.sdk import TaskContext
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
+from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
 from receiver.app.gate import gate_of
@@ -134,7 +135,7 @@ async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, s
     for key, queue_id in await Rows(lane, {}, CALL_S).fetch(sql(WITH_AFTER)):
         await Checks(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await Rows(lane, {}, CALL_S).fetch(sql(WAITING))
-    tasks = [(key, queue_id, task_in(request, queue_id)) for key, request, queue_id in rows]
+    tasks = [(key, queue_id, task_in(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
     tasks.sort(key=lambda one: -one[2].priority)
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
 
@@ -193,8 +194,18 @@ async def _attempt(
     ended, threads = asyncio.Event(), Threads(1)
     errors: list[BaseException] = []
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
+    attempt = RunningAttempt(handler, payload, context, task.queue_id)
     try:
-        call = Call(handler, payload, context, threads=threads, limits=_LIMITS, ended=ended.set, on_error=errors.append)
+        call = Call(
+            handler,
+            payload,
+            context,
+            threads=threads,
+            limits=_LIMITS,
+            ended=ended.set,
+            on_error=errors.append,
+            attempt=attempt,
+        )
         await ended.wait()
     finally:
         threads.close()

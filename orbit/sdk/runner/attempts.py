@@ -78,6 +78,7 @@ class Attempts:
         )
         self._concurrency = concurrency
         self._limits = limits
+        self._server = server
         self.changes = Changes()
         self._link: Link | None = None
         self._pipeline: Pipeline | None = None
@@ -241,6 +242,8 @@ class Attempts:
         Those that would have to wait for a place are dropped.
         """
         self._places.draining = True
+        if self._server is not None:
+            self._server.times.begin_drain()
         self.changes.notify()
 
     def start_no_more(self) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 from orbit.protocol.json.strict import Value
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
+from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason, TaskContext
 from orbit.sdk.runner.invocation import Invocation
 from orbit.sdk.runner.outcome import NOT_CALLED, Broke, Code, Word
@@ -68,6 +69,7 @@ class Call:
         clock: Callable[[], float] = lease_clock.now,
         span: Span | None = None,
         on_error: Callable[[BaseException], object] | None = None,
+        attempt: RunningAttempt | None = None,
     ) -> None:
         """Call the handler at once, within `span`. When it has ended, `ended` is called in the event loop.
 
@@ -78,7 +80,7 @@ class Call:
         self._ended = ended
         self._task: asyncio.Task[None] | None = None
         run = self._run = Invocation(
-            handler, payload, context, limits=limits, clock=clock, span=span, on_error=on_error
+            handler, payload, context, limits=limits, clock=clock, span=span, on_error=on_error, attempt=attempt
         )
         if handler.is_async:
             self._begin(self._call_async())

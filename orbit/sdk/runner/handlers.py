@@ -211,7 +211,8 @@ class RegisteredHandler:
 
     `is_async` says whether to call it in the event loop. Others are called in a thread, because a decorator around an
     async function may also run it to its end. `default` is what the function gets for a missing payload.
-    `ignores_payload` says that `function` wraps one without parameters.
+    `ignores_payload` says that `function` wraps one without parameters. `is_idempotent` says that its definition
+    allows a repetition; Orbit does not tell a worker what was submitted.
     """
 
     capability: Capability
@@ -221,6 +222,7 @@ class RegisteredHandler:
     payload: Decoder = field(repr=False, compare=False)
     default: object = field(default=inspect.Parameter.empty, repr=False, compare=False)
     ignores_payload: bool = False
+    is_idempotent: bool = False
 
     def __str__(self) -> str:
         of = self.capability

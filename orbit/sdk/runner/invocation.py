@@ -14,6 +14,7 @@ from orbit.protocol.worker.assignment import AssignedTask
 from orbit.runtime import lease_clock
 from orbit.runtime.records import emit
 from orbit.runtime.task_logs import enter_task
+from orbit.sdk.runner.current import ATTEMPT, RUNNING, RunningAttempt
 from orbit.sdk.runner.handlers import (
     Cancelled,
     InvalidPayload,
@@ -68,8 +69,9 @@ class Invocation:
         clock: Callable[[], float] = lease_clock.now,
         span: Span | None = None,
         on_error: Callable[[BaseException], object] | None = None,
+        attempt: RunningAttempt | None = None,
     ) -> None:
-        """`on_error` gets the handler's exception, for tests."""
+        """`on_error` gets the handler's exception, for tests. A unit test of a handler has no `attempt`."""
         self._on_error = on_error
         self._handler = handler
         self._payload = payload
@@ -84,6 +86,10 @@ class Invocation:
         """What the handler returned, if it must be awaited."""
         self.inside = contextvars.copy_context()
         self.inside.run(enter_task, context.task_id, handler.capability.handler, context.labels)
+        self._attempt = attempt
+        self.inside.run(ATTEMPT.set, attempt)
+        if attempt is not None:
+            RUNNING.add(attempt)
         self._span = span
         if span is not None:
             self.inside.run(span.activate)
@@ -186,6 +192,9 @@ class Invocation:
         """Store the outcome."""
         leave_child(self._process)
         self.ended_at = self._clock()
+        if self._attempt is not None:
+            RUNNING.discard(self._attempt)
+            self._attempt.state.clear()
         self._orm_thread.close()
         if self._span is not None:
             self._span.end(error_of(word))

@@ -20,6 +20,7 @@ from orbit.runtime import lease_clock
 from orbit.sdk.errors import HTTPError, OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
+from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.gate import Gate
 from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
@@ -285,14 +286,16 @@ class Pipeline:
 
     def _call_here(self, execution: Execution, deadline: float) -> Call:
         live, task, handler = execution.live, execution.task, execution.handler
+        context = context_of(task, live.attempt.attempt_id, deadline, Cancelled())
         return Call(
             handler,
             task.payload,
-            context_of(task, live.attempt.attempt_id, deadline, Cancelled()),
+            context,
             threads=self._slots if isinstance(self._slots, Threads) else None,
             limits=self._limits,
             ended=live.notify,
             span=tracing.attempt(task),
+            attempt=RunningAttempt(handler, task.payload, context, task.queue_id, lambda: self._places.draining),
         )
 
 

@@ -3,5 +3,4 @@
 body       hands the message back, and calls the body
 answers    what the body's exception means
 quiet      decides whether anybody would hear the announcement of a body's success
-errbacks   sends an exactly_once errback that Celery would call inline
 """

@@ -15,7 +15,7 @@ from kombu.exceptions import EncodeError
 
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
-from receiver.celery.exactly_once import answers, errbacks, quiet
+from receiver.celery.exactly_once import answers, quiet
 from receiver.celery.messages import values
 from receiver.celery.messages.conversion import (
     MAPS,
@@ -29,6 +29,7 @@ from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.celery.sending.writing import holding_successors
+from receiver.celery.tracer import errbacks
 from receiver.celery.tracer.run import COMMITTED, Run
 from receiver.handler.router import NoRoute
 from receiver.inbox.attempts import Retrying, attempt_of

@@ -22,6 +22,7 @@ from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
+from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_of
 from receiver.celery.messages import encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
@@ -82,6 +83,21 @@ def is_exactly_once(task: Any) -> bool:
     return bool(getattr(task, "exactly_once", False))
 
 
+def is_once(task: Any) -> bool:
+    """Whether the task's function is wholly inside `once`. `autoretry_for` and Sentry wrap that of the instance."""
+    return is_wholly_once(getattr(task.__class__, "run", None))
+
+
+def is_idempotent(task: Any) -> bool:
+    """Whether a task says that a second attempt is safe. None, for a task without a definition, does not."""
+    return any(getattr(task, option, False) for option in ("acks_late", "retry_on_worker_lost"))
+
+
+def id_label_of(message: Message) -> str:
+    """Return the label by which Orbit finds a task under Celery's id."""
+    return str(message["headers"]["id"])[:128]
+
+
 def body_in(celery: Any, message: Message) -> Any:
     """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
     task = celery.tasks.get(_called(message))
@@ -120,9 +136,7 @@ def submission(celery: Any, message: Message) -> Submission:
         message = message | {ENCRYPTED: True}
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    task = celery.tasks.get(headers["task"])
-    # Without a definition, nothing says that a second attempt is safe.
-    again = any(getattr(task, one, False) for one in ("acks_late", "retry_on_worker_lost"))
+    again = is_idempotent(celery.tasks.get(headers["task"])) or is_once(celery.tasks.get(_called(message)))
     options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
@@ -236,7 +250,7 @@ def received(message: Message, accept: Iterable[str], *, redelivered: bool = Fal
 def _task(shared_name: str | None, message: Message, options: Options, key: str) -> Submission:
     """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
     name = name_of(message["headers"]["task"])
-    labels = {"id": str(message["headers"]["id"])[:128]}
+    labels = {"id": id_label_of(message)}
     common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
     if shared_name:
         labels[TASK_LABEL] = name

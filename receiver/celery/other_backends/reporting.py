@@ -4,15 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from orbit.sdk.runner.handlers import TaskContext, Withdrawn
 from receiver.app.encrypted import encrypting_failures, result_for
 from receiver.app.exactly_once import hands_back
 from receiver.celery.messages import encrypted
+from receiver.celery.tracer import receipts
+from receiver.celery.tracer.run import NON_FINAL_CODES
+from receiver.flows.end import End, result_with
 
 
-def without_end(work: Callable[[], object], task_id: str) -> object:
+def without_end(work: Callable[[], object], context: TaskContext) -> object:
     """Call `work`, and return its value or raise its failure. Both are encrypted if the task is."""
-    if not encrypted.is_running():
-        return work()
+    try:
+        return _encrypting(work, context.task_id) if encrypted.is_running() else work()
+    except Withdrawn as stop:
+        # After a crash, Orbit gives all but a success to an operator, although a retry goes on with the work. A
+        # receiver of 0.6.0 would refuse this result, but none runs an application that uses `once`.
+        if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.is_used():
+            return result_with(End(), context.task_id, continued=True)
+        raise
+
+
+def _encrypting(work: Callable[[], object], task_id: str) -> object:
     with encrypting_failures(task_id):
         value = work()
     return value if hands_back(task_id, value) else result_for(value, task_id)

@@ -11,15 +11,16 @@ from celery import states
 from celery.app import trace
 from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded
 
+from orbit.sdk.runner.current import GaveWay
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import DeclaredFailure
 from receiver.celery import failures
-from receiver.celery.exactly_once import errbacks
 from receiver.celery.messages import first_sent, steps
 from receiver.celery.messages.conversion import submission
 from receiver.celery.sending import collecting
 from receiver.celery.sending.writing import holding_successors, rows_of, write
+from receiver.celery.tracer import errbacks, receipts
 from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, Run, seconds
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class Execution(Run):
         following = partial(self._following, key, context.task_id)
         if collecting.current() is not None:
             steps.name_all(task.app, self._context, lineage.for_links)
+        kwargs = receipts.begin(task, self._message, lineage, request.kwargs)
         try:
             with (
                 following(),
@@ -49,8 +51,13 @@ class Execution(Run):
                 holding_successors(self._context) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
-                value, info, runtime, text = trace.trace_task(task, request.id, args, request.kwargs, self._context)
+                value, info, runtime, text = trace.trace_task(task, request.id, args, kwargs, self._context)
+        except GaveWay:
+            with following(), self._passing_on(context.key):
+                self._send_again(lineage)
+            raise Withdrawn(REQUEUED) from None
         except TimeLimitReached as error:
+            receipts.note_failure()
             with following():  # it calls the errbacks
                 request.on_timeout(False, self._hard_s)
             exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
@@ -85,7 +92,7 @@ class Execution(Run):
         return failure
 
     def _send_again(self, lineage: steps.Lineage) -> None:
-        """Send a rejected message as a new task, because the attempts of one task would come to an end."""
+        """Send the message again as a new task, because the attempts of one task would come to an end."""
         count = self._message.get(steps.REQUEUES, 0) + 1
         sent = first_sent.members_for(self._message["headers"], self._request.id)
         again = submission(self._task.app, self._message | {steps.REQUEUES: count, **sent, **lineage.as_members()})

@@ -14,7 +14,7 @@ from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.celery import backend
-from receiver.celery.exactly_once import body, errbacks
+from receiver.celery.exactly_once import body
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import (
     ANNOUNCE,
@@ -30,6 +30,7 @@ from receiver.celery.running.announcement import Announcement
 from receiver.celery.running.execution import Execution
 from receiver.celery.sending import outages, revoking
 from receiver.celery.sending.collecting import Collector
+from receiver.celery.tracer import errbacks
 from receiver.encryption.cipher import RESTORE_KEY, Damaged, KeyMissing, length_for
 from receiver.handler.origin import ORIGIN, Origin
 
@@ -73,7 +74,7 @@ class Handlers:
 
         with _waiting_for_mysql(task.backend, context), encrypted.running(message):
             if not self.has_our_backend(task):
-                return without_end(work, context.task_id)
+                return without_end(work, context)
             collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return with_end(work, collector, headers, context, keeps_value=keeps_value)
 

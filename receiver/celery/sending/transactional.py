@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, Final
 
+from celery import Task
+
 from orbit.sdk.errors import InvalidConfiguration
+from receiver.celery.apps import celery_apps
 
 _LOCKING: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton")}
 """The package and name of each base class that takes a lock when a task is sent, and frees it when the task ends."""
@@ -28,6 +32,16 @@ def is_transactional(celery: Any, name: str, of_call: object = None) -> bool:
     if not isinstance(value, bool):
         raise InvalidConfiguration(f"{where}: transactional must be True or False")
     return value
+
+
+def would_join(callback: object) -> bool:
+    """Whether a callback is a partial of a task's `delay` or `apply_async`, and that task joins its transaction."""
+    if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
+        return False
+    if callback.func not in (task.delay, task.apply_async) or task.app not in celery_apps():
+        return False
+    of_call = callback.keywords.get("transactional") if callback.func == task.apply_async else None
+    return not task.app.conf.task_always_eager and is_transactional(task.app, task.name, of_call)
 
 
 def advice(celery: Any) -> Iterator[tuple[str, str]]:

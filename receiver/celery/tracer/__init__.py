@@ -1,5 +1,7 @@
 """Celery's own request and tracer, which decide what a task means.
 
 run        gives a message to both; the base of each kind of run
+errbacks   sends an errback as a task if Celery would call it inline, where it could run twice
+receipts   what `once` must know about the running task
 stand_in   lets that tracer run another function in the place of a task
 """

@@ -16,6 +16,7 @@ from orbit import tracing
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
 from orbit.runtime.process.native import start_thread
+from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
 from orbit.sdk.runner.invocation import Invocation, context_of
 from orbit.sdk.runner.processes.family import kill_group
@@ -32,7 +33,7 @@ def serve(registry: Registry, links: Links, times: Times, slot: int) -> None:
     """Read the limits, answer with the process's id, and then run jobs until the worker sends no more."""
     jobs, reader = links.jobs, Reader(links.jobs)
     with suppress(EOFError, ConnectionError):
-        child = _Child(registry, reader.next(), links, OwnLimits(times, slot))
+        child = _Child(registry, reader.next(), links, times, slot)
         with registry.around_child(slot):
             jobs.sendall(frame(os.getpid()))
             while (job := reader.next()) is not None:
@@ -41,8 +42,9 @@ def serve(registry: Registry, links: Links, times: Times, slot: int) -> None:
 
 
 class _Child:
-    def __init__(self, registry: Registry, limits: Limits, links: Links, own: OwnLimits) -> None:
-        self._registry, self._limits, self._own = registry, limits, own
+    def __init__(self, registry: Registry, limits: Limits, links: Links, times: Times, slot: int) -> None:
+        self._registry, self._limits, self._own = registry, limits, OwnLimits(times, slot)
+        self._is_draining = times.is_draining
         self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
         self._interruptible = False
         self._tasks = 0
@@ -66,7 +68,9 @@ class _Child:
     def run(self, job: Job) -> Done:
         context = context_of(job.task, job.attempt_id, job.deadline, self._cancelled)
         handler = self._registry.handlers[Capability.of(job.task)]
-        run = Invocation(handler, job.task.payload, context, limits=self._limits, span=tracing.attempt(job.task))
+        attempt = RunningAttempt(handler, job.task.payload, context, job.task.queue_id, self._is_draining)
+        span = tracing.attempt(job.task)
+        run = Invocation(handler, job.task.payload, context, limits=self._limits, span=span, attempt=attempt)
         try:
             self._interruptible = True
             run.inside.run(run.call_sync)

@@ -95,6 +95,15 @@ class Times:
         for slot in range(slots):
             self.set(slot)
             self.set_own(slot)
+        self._draining = mmap.mmap(-1, 1)
+
+    def begin_drain(self) -> None:
+        """Tell all children that the worker waits for their handlers to end."""
+        self._draining[0] = 1
+
+    def is_draining(self) -> bool:
+        """Whether the worker has called `begin_drain`."""
+        return bool(self._draining[0])
 
     def set_own(self, slot: int, soft_at: float = math.inf, hard_at: float = math.inf) -> None:
         """Set the handler's own limits, by default to never."""

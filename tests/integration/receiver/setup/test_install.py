@@ -37,7 +37,14 @@ async def tables_of(dsn: DSN) -> set[str]:
 
 
 OF_FLOWS = {"receiver_results", "receiver_joins", "receiver_members"}
-OF_FEATURES = {"receiver_beat", "receiver_bodies", "receiver_control", "receiver_revocations", *OF_FLOWS}
+OF_FEATURES = {
+    "receiver_beat",
+    "receiver_bodies",
+    "receiver_control",
+    "receiver_receipts",
+    "receiver_revocations",
+    *OF_FLOWS,
+}
 FURTHER = {"0_receiver_fence", "receiver_outbox", "receiver_quarantine", "receiver_state", *OF_FEATURES}
 ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 

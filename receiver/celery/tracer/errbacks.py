@@ -1,8 +1,8 @@
-"""Send an errback with `exactly_once` as a task, even if Celery would call it inline.
+"""Send an errback with `exactly_once` or `once` as a task, even if Celery would call it inline.
 
 Celery calls an errback of the form `(request, exc, traceback)` as a function, in the failed task's process. It would
-have no transaction there, and every attempt would call it again. So its three arguments are serialized, and restored
-just before its body runs. Waiting tasks have this form, so it may only grow.
+have no transaction or receipt of its own there, and every attempt would call it again. So its three arguments are
+serialized, and restored just before its body runs. Waiting tasks have this form, so it may only grow.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from receiver.app.exactly_once import takes_tx, without_tx
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import values
-from receiver.celery.messages.conversion import is_exactly_once
+from receiver.celery.messages.conversion import is_exactly_once, is_once
 from receiver.celery.tracer.stand_in import StandIn
 
 _EXCEPTION: Final = "errback_exception"
@@ -42,7 +42,8 @@ def intercept(backend: Any) -> None:
 def _call(celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None) -> None:
     """Celery still decides which errbacks are inline. Those with the option only do something else when called."""
     errbacks = [celery.signature(errback) for errback in request.errbacks]
-    has_option = [is_exactly_once(celery.tasks.get(errback.task)) for errback in errbacks]
+    tasks = [celery.tasks.get(errback.task) for errback in errbacks]
+    has_option = [is_exactly_once(task) or is_once(task) for task in tasks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
     if not any(has_option) or is_eager or celery not in celery_apps():
         original(request, error, traceback)
@@ -50,8 +51,8 @@ def _call(celery: Any, original: Callable[..., None], request: Any, error: Excep
     inline: list[Any] = []
     changed = copy(request)
     changed.errbacks = [
-        _deferred(errback, inline) if is_once else errback
-        for errback, is_once in zip(errbacks, has_option, strict=True)
+        _deferred(errback, inline) if is_sent else errback
+        for errback, is_sent in zip(errbacks, has_option, strict=True)
     ]
     original(changed, error, traceback)
     for errback in inline:  # only now, because Celery would swallow an error

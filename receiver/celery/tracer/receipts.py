@@ -1,0 +1,96 @@
+"""What `once` must know about a task of Celery."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from celery.app.trace import TraceInfo
+
+from orbit.sdk.runner.current import ATTEMPT
+from receiver.celery.messages import steps
+from receiver.celery.messages.conversion import MAPS, id_label_of, is_idempotent
+from receiver.celery.sending import collecting
+from receiver.receipts import runs
+
+if TYPE_CHECKING:
+    from orbit.sdk.runner.current import RunningAttempt
+    from receiver.celery.messages.conversion import Message
+
+
+class CeleryRun(runs.Run):
+    """A retry is a new task for Orbit, so the history goes by the lineage, which retries inherit.
+
+    A replacement can inherit it too, and the items of a map share it. Both are other work, so each has its own scope.
+    """
+
+    def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
+        super().__init__(attempt)
+        self.is_idempotent = is_idempotent(task)
+        self.task_key = self.context.key and lineage.key
+        self.celery_id = id_label_of(message)
+        self.scope = f"celery {message['headers'].get(steps.NESTING) or 0}"  # stored receipts depend on this text
+        self.has_failed = False
+        self.has_called = False
+
+    def admit_call(self) -> None:
+        """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
+        if self.has_failed:
+            raise RuntimeError(runs.IN_HOOK)
+        super().admit_call()
+        self.has_called = True
+
+    def _can_go_on_elsewhere(self) -> bool:
+        """Its message is sent again, which needs no attempt."""
+        return collecting.after_end() is None and not self.context.cancelled.requested
+
+
+class NotingFailure(TraceInfo):  # type: ignore[misc]  # - Celery ships no types
+    """The tracer makes one of these when a task has raised an exception, before it calls any hook or errback."""
+
+    __slots__ = ()
+
+    def __init__(self, *args: object, **kwargs: object) -> None:
+        super().__init__(*args, **kwargs)
+        note_failure()
+
+
+class _Items(list[Any]):
+    """The items of a map. Celery's own task calls a function for each."""
+
+    def __init__(self, items: Any, run: CeleryRun) -> None:
+        super().__init__(items)
+        self._run, self._scope = run, run.scope
+
+    def __iter__(self) -> Iterator[Any]:
+        for number, item in enumerate(super().__iter__()):
+            self._run.scope = f"{self._scope} item {number}"
+            yield item
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (self.copy(),)  # a signal's receiver can copy or pickle the task's arguments
+
+
+def begin(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Let the task that is about to run use `once`. Return the keyword arguments to call it with."""
+    if (attempt := ATTEMPT.get()) is None:
+        return kwargs
+    run = attempt.state[runs.Run] = CeleryRun(attempt, task, message, lineage)
+    is_map = task.name in MAPS and isinstance(kwargs.get("it"), list | tuple)
+    return kwargs | {"it": _Items(kwargs["it"], run)} if is_map else kwargs
+
+
+def note_failure() -> None:
+    """Refuse `once` for the rest of the running attempt."""
+    if (run := _current()) is not None:
+        run.has_failed = True
+
+
+def is_used() -> bool:
+    """Whether the running task has called `once`."""
+    return (run := _current()) is not None and run.has_called
+
+
+def _current() -> CeleryRun | None:
+    attempt = ATTEMPT.get()
+    return attempt.state.get(runs.Run) if attempt else None

@@ -1,0 +1,229 @@
+"""One call of `once` that has a receipt.
+
+Only the receipt's INSERT says whether the function has committed. It waits for a transaction that is still open, which
+a SELECT would not. So whatever goes wrong, the call begins again with that INSERT:
+
+| what happened                                      | the next INSERT                                        |
+| -------------------------------------------------- | ------------------------------------------------------ |
+| a deadlock, or a lost connection before the COMMIT | succeeds, and the function is called again             |
+| anything but OK after the COMMIT was sent          | has a new connection, and gets 1062 if that did commit |
+| MySQL is unavailable, or another attempt holds it  | is repeated until the attempt must stop                |
+"""
+
+from __future__ import annotations
+
+import inspect
+import random
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from contextvars import ContextVar
+from logging import getLogger
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.sdk.runner.current import Stopped
+from orbit.sdk.usercode.functions import called, close, is_awaitable
+from receiver.handler.secrecy import has_decrypted
+from receiver.outbox import outages
+from receiver.receipts import values
+from receiver.records import receipts
+
+if TYPE_CHECKING:
+    from receiver.receipts.runs import Run
+    from receiver.receipts.transaction import Transaction
+
+CALLS: Final = 5
+"""How often one call of `once` calls its function at most."""
+_PAUSE_S: Final = 0.1
+
+_DUPLICATE: Final = 1062
+_LOCK_WAIT_TIMEOUT: Final = 1205
+_DEADLOCK: Final = 1213
+_NO_ANSWER: Final = 2013
+"""A wait for a lock ends with this if the application's `read_timeout` is the shorter limit."""
+
+INSIDE: Final[ContextVar[Transaction | None]] = ContextVar("receiver_inside_once", default=None)
+"""The transaction of the call whose function is running."""
+
+_standard_log: Final = getLogger("receiver.once")
+
+
+class _RolledBack(Exception):
+    """The function has asked for a rollback, as in a dry run. The argument is the stored form of its value."""
+
+
+def name_of(function: Callable[..., object]) -> str:
+    """Return what errors call a function. The `repr` of a partial would have its arguments."""
+    return str(getattr(function, "__name__", None) or called(function).__qualname__)
+
+
+class Call:
+    """`key` is the text of a step's key, or empty."""
+
+    def __init__(self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str) -> None:
+        self._run, self._transaction, self._function = run, transaction, function
+        self._is_step = bool(key)
+        self._step = receipts.step_of(run.scope, key)
+        self._row = run.columns | {"step": self._step}
+        self._has_sent_commit = False
+
+    def value_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Return the function's value, from a call that has committed now or in an earlier attempt."""
+        self._run.admit_call()
+        if self._transaction.is_open:
+            raise self._misuse("was called inside a transaction, so it cannot commit; remove the outer atomic")
+        if (stored := self._run.finished.value_of(self._step)) is not None:
+            return self._skip(stored)
+        try:
+            receipt = self._commit(args, kwargs)
+        except _RolledBack as rolled_back:
+            return values.load(rolled_back.args[0], self._function)
+        finally:
+            self._transaction.roll_back()
+        if receipt.value is None:
+            raise self._misuse(
+                "was committed halfway by a statement such as TRUNCATE or CREATE TABLE, and has not finished, so it"
+                " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
+            )
+        if receipt.attempt_id != self._run.context.attempt_id:
+            return self._skip(receipt.value)
+        if not self._has_sent_commit:
+            raise self._used_twice()
+        self._transaction.run_commit_hooks()
+        return values.load(receipt.value, self._function)
+
+    def _commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
+        """Return the committed receipt, whoever has written it."""
+        failures: list[Exception] = []
+        while (receipt := self._begin_patiently()) is None:
+            if len(failures) == CALLS:  # only now is it certain that the last one has not committed
+                raise failures[-1]
+            self._has_sent_commit = False
+            try:
+                return self._call_and_commit(args, kwargs)
+            except Exception as error:
+                errno = self._transaction.errno_of(error)
+                if errno is None or not (self._has_sent_commit or errno == _DEADLOCK or outages.is_outage(error)):
+                    raise
+                failures.append(error)
+            self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
+            outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
+            _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
+            self._run.context.cancelled.wait(random.uniform(0, _PAUSE_S))  # noqa: S311 - separates two rivals
+        return receipt
+
+    def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
+        token = INSIDE.set(self._transaction)
+        try:
+            value = self._function(*args, **kwargs)
+        finally:
+            INSIDE.reset(token)
+        stored = self._stored(value)
+        if self._transaction.wants_rollback:
+            raise _RolledBack(stored)
+        # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
+        # another transaction, which has no receipt.
+        if (
+            self._transaction.is_broken
+            or self._transaction.execute(receipts.STORE_VALUE, self._row | {"value": stored}) != 1
+        ):
+            raise self._misuse(
+                "has lost its transaction, so none of its rows are written; it must not close the connection, nor"
+                " catch a deadlock, nor catch another database error without an inner atomic"
+            )
+        self._transaction.prepare_commit()
+        self._has_sent_commit = True
+        self._transaction.commit()
+        return receipts.Receipt(self._run.context.attempt_id, 0, stored)
+
+    def _stored(self, value: object) -> str:
+        """Raises ValueError, also for a value that could be stored but not read again."""
+        try:
+            if is_awaitable(value):
+                close(value)
+            if is_awaitable(value) or inspect.isgenerator(value):
+                raise ValueError("it is a coroutine or a generator")
+            stored = values.dump(value, is_encrypted=has_decrypted())
+            values.load(stored, self._function)
+        except ValueError as error:
+            raise ValueError(
+                f"once: {name_of(self._function)} was rolled back, because its return value cannot be stored: {error};"
+                " return plain data, such as a primary key"
+            ) from None
+        return stored
+
+    def _begin_patiently(self) -> receipts.Receipt | None:
+        cancelled = self._run.context.cancelled
+        with nullcontext() if outages.is_waiting() else outages.waiting(outages.Waiter(cancelled.wait)):
+            try:
+                return outages.repeat(self._begin, self._is_temporary)
+            except Exception as error:
+                if self._is_temporary(error):  # the attempt must stop, and may not know whether it has committed
+                    raise Stopped from error
+                raise
+
+    def _begin(self) -> receipts.Receipt | None:
+        """Return the committed receipt, or None with an open transaction that has inserted it."""
+        self._run.stop_if_asked(is_step=self._is_step and not self._has_sent_commit)
+        try:
+            self._transaction.begin()
+            return self._insert()
+        except Exception as error:
+            self._transaction.roll_back(reconnect=outages.is_outage(error))
+            if self._transaction.errno_of(error) in {_LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
+                self._end_earlier_holder()
+            raise
+
+    def _insert(self) -> receipts.Receipt | None:
+        try:
+            self._transaction.execute(receipts.INSERT, self._row)
+        except Exception as error:
+            if self._transaction.errno_of(error) != _DUPLICATE:
+                raise
+        else:
+            return None
+        # Still in the transaction, so that no proxy sends these queries to a replica.
+        (row,) = self._transaction.fetch(receipts.READ, self._row)
+        self._run.finished.load(self._receipts_of_other_attempts())
+        return receipts.Receipt(*row)
+
+    def _receipts_of_other_attempts(self) -> Iterator[tuple[str, str]]:
+        after = ""
+        while True:
+            rows = self._transaction.fetch(receipts.SHORT_VALUES, self._row | {"after": after})
+            yield from rows
+            if len(rows) < receipts.PAGE:
+                return
+            after = rows[-1][0]
+
+    def _end_earlier_holder(self) -> None:
+        """End the session that holds the receipt. MySQL would wait hours for a host that has gone silent.
+
+        A time limit on that session would also end a function that is only slow. Two runs of a history can both be
+        alive, so only the later one does this; an id begins with its time. The next INSERT tells how it has ended.
+        """
+        with self._transaction.beside() as other:
+            for holder in map(receipts.Receipt._make, other.fetch_uncommitted(receipts.READ, self._row)):
+                if holder.attempt_id <= self._run.context.attempt_id:  # it can be this attempt's own lost connection
+                    _standard_log.warning(
+                        "once: ending MySQL session %d, in which attempt %s still holds the receipt of %s",
+                        holder.session_id,
+                        holder.attempt_id,
+                        name_of(self._function),
+                    )
+                    other.kill(holder.session_id)
+
+    def _is_temporary(self, error: Exception) -> bool:
+        errno = self._transaction.errno_of(error)
+        return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or outages.is_outage(error))
+
+    def _skip(self, stored: str) -> Any:
+        if not self._run.finished.use(self._step):
+            raise self._used_twice()
+        return values.load(stored, self._function)
+
+    def _used_twice(self) -> RuntimeError:
+        what = "a key that this task has already used" if self._is_step else "no key, like an earlier call in this task"
+        return self._misuse(f"was called with {what}; give each call its own, as in once(function, key=number)(...)")
+
+    def _misuse(self, problem: str) -> RuntimeError:
+        return RuntimeError(f"once: {name_of(self._function)} {problem}")

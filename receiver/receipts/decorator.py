@@ -1,0 +1,112 @@
+"""`once`, which decides whether a call needs a receipt."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache, partial, update_wrapper
+from logging import getLogger
+from typing import Any, Final, ParamSpec, TypeVar, overload
+
+from msgspec import UNSET
+
+from orbit.sdk.usercode.functions import called, yields
+from receiver.app.once import MARK
+from receiver.django.installed import is_configured
+from receiver.receipts.call import INSIDE, Call, name_of
+from receiver.receipts.runs import current_run
+from receiver.receipts.values import key_text
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_standard_log: Final = getLogger("receiver.once")  # `celery worker` has the application's logging, not ours
+
+
+@overload
+def once(function: Callable[P, R], /, *, key: object = ...) -> Callable[P, R]: ...
+@overload
+def once(*, key: object = ...) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
+def once(function: Callable[..., Any] | None = None, /, *, key: object = UNSET) -> Any:
+    """Run a function in a transaction that commits once for its task, however often the task is repeated.
+
+    Use it where `transaction.atomic` would stand. The transaction also stores a receipt with the return value. A later
+    attempt or retry finds the receipt, and returns that value without a call. A task with several transactions gives
+    each its own `key`, as in `once(save, key=number)(rows)`.
+
+    Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError or
+    TypeError, and a return value that cannot be stored rolls the call back with ValueError.
+    """
+    if function is None:
+        return partial(once, key=key)
+    if not callable(function):
+        raise TypeError("once takes a function, as in once(save, key=number)(rows)")
+    if inspect.iscoroutinefunction(called(function)) or yields(function):
+        raise TypeError(
+            f"once cannot wrap {name_of(function)}, because an async function or a generator would run after the"
+            " COMMIT; in an async task, use `await sync_to_async(once(function))(...)`"
+        )
+    step_key = "" if key is UNSET else key_text(key)
+
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return _call(function, step_key, args, kwargs)
+
+    update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
+    if not step_key:
+        with suppress(ValueError):  # Celery checks a task's arguments, and tells errbacks apart, by this attribute
+            vars(wrapper)["__signature__"] = inspect.signature(function)
+        vars(wrapper)[MARK] = wrapper
+    return wrapper
+
+
+def _call(function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    transaction = _transaction_class()()
+    run, outer = current_run(), INSIDE.get()
+    if run is None:
+        _warn_under_celery_worker(function)
+    elif outer is None:
+        _refuse_iterators(function, (*args, *kwargs.values()))
+        return Call(run, transaction, function, key).value_for(args, kwargs)
+    elif key or outer.connection is not transaction.connection:
+        raise RuntimeError(
+            f"once: {name_of(function)} was called inside another once, with a key or in another thread, so it cannot"
+            " commit by itself; remove the outer once, and give each step a key"
+        )
+    with transaction.plain():  # the receipt of an outer call also covers this one
+        return function(*args, **kwargs)
+
+
+@cache
+def _transaction_class() -> Any:
+    if "django.db" not in sys.modules and not is_configured():
+        raise RuntimeError('once needs a Django project with "receiver.django" in INSTALLED_APPS')
+    from receiver.receipts.transaction import Transaction
+
+    return Transaction
+
+
+def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...]) -> None:
+    """A skipped call would leave its items to the next step, and a repeated one would find them gone."""
+    for argument in arguments:
+        if issubclass(type(argument), Iterator):
+            raise TypeError(
+                f"once: {name_of(function)} got a {type(argument).__name__}, which can only be read once, but the call"
+                " can be skipped or repeated; pass a list"
+            )
+
+
+def _warn_under_celery_worker(function: Callable[..., Any]) -> None:
+    if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
+        return
+    if not task.request.is_eager and not getattr(task, "exactly_once", False):
+        _warn_once(name_of(function))
+
+
+@cache
+def _warn_once(name: str) -> None:
+    _standard_log.warning(
+        "once is only a plain transaction under `celery worker`, so %s can write its rows twice; use `receiver work`",
+        name,
+    )

@@ -1,0 +1,54 @@
+"""A run's copy of the receipts that other attempts have left, so that skipping a step needs no round trip.
+
+It also remembers which of them the run has used. Otherwise, a key that a task uses twice would be an error in the first
+attempt, and be skipped in silence in the second. It is a temporary SQLite database, whose memory is bounded for any
+number of steps: what exceeds its cache goes to a file without a name.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Iterable
+
+_CACHE_KIB: Final = 16 * 1024
+
+
+class Finished:
+    """Safe in any thread. It costs nothing until the first duplicate."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._database: sqlite3.Connection | None = None
+
+    def load(self, receipts: Iterable[tuple[str, str]]) -> None:
+        """Copy these steps with their values. After the first call that has succeeded, they are not even read."""
+        import sqlite3  # most workers never skip a step
+
+        with self._lock:
+            if self._database is None:
+                database = sqlite3.connect("", check_same_thread=False)
+                weakref.finalize(self, database.close)
+                database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
+                database.execute("CREATE TABLE copied (step TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID")
+                database.execute("CREATE TABLE used (step TEXT PRIMARY KEY) WITHOUT ROWID")
+                database.executemany("INSERT INTO copied VALUES (?, ?)", receipts)
+                self._database = database
+
+    def value_of(self, step: str) -> str | None:
+        """Return a step's stored value, or None if only MySQL can tell."""
+        if self._database is None:
+            return None
+        with self._lock:
+            row = self._database.execute("SELECT value FROM copied WHERE step = ?", (step,)).fetchone()
+        return row[0] if row else None
+
+    def use(self, step: str) -> bool:
+        """Note that the run skips a step, and return whether that is the first time. Call `load` before."""
+        assert self._database is not None
+        with self._lock:
+            return self._database.execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1

@@ -1,0 +1,92 @@
+"""To which history the receipts of the running task belong.
+
+A history is named by the operation key of its first task. An operator's retry keeps that key, and so does a task that
+is submitted again because Orbit has lost it. An id of Celery would not do, because an application can use it again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.protocol.json import strict
+from orbit.sdk.runner.current import ATTEMPT, RUNNING, GaveWay, Stopped
+from orbit.sdk.runner.handlers import StopReason
+from receiver.app.exactly_once import CELERY
+from receiver.handler.origin import ORIGIN
+from receiver.receipts.finished import Finished
+
+if TYPE_CHECKING:
+    from orbit.sdk.runner.current import RunningAttempt
+
+IN_HOOK: Final = (
+    "once cannot be used in this hook or errback, which Celery calls after its task has ended; send a task from it, or"
+    " put @once directly on the errback's function"
+)
+_IN_THREAD: Final = (
+    "once was called in a thread that does not know its task; start the thread's work with"
+    " contextvars.copy_context().run, and wait for it in the task"
+)
+
+
+class Run:
+    """What the calls of `once` share during one attempt. Celery has a subclass."""
+
+    def __init__(self, attempt: RunningAttempt) -> None:
+        self.attempt, self.context = attempt, attempt.context
+        self.is_idempotent = attempt.is_idempotent or attempt.handler.is_idempotent
+        self.task_key = self.context.key
+        self.celery_id: str | None = None
+        self.finished = Finished()
+
+    @cached_property
+    def scope(self) -> str:
+        """Tells apart the tasks that have the same key, as those of two applications can. It may never change."""
+        payload_sha256 = hashlib.sha256(strict.canonical(self.attempt.payload)).hexdigest()
+        return f"{self.attempt.handler.capability.handler} {payload_sha256}"
+
+    @cached_property
+    def columns(self) -> dict[str, Any]:
+        """The values that all receipts of this run have."""
+        return {
+            "task_key": self.task_key,
+            "queue_id": self.attempt.queue_id,
+            # As hexadecimal digits, no character set of the application's connection can change it.
+            "celery_id_hex": self.celery_id and self.celery_id.encode().hex(),
+            "task_id": self.context.task_id,
+            "attempt_id": self.context.attempt_id,
+        }
+
+    def admit_call(self) -> None:
+        """Raise RuntimeError if a call cannot have a receipt now."""
+        if self.task_key is None:
+            raise RuntimeError("once needs the task's key, which this Orbit does not send; upgrade it")
+
+    def stop_if_asked(self, *, is_step: bool) -> None:
+        """Raise Stopped if the attempt should begin no further transaction."""
+        if self.context.cancelled.reason is StopReason.LEASE_LOST:
+            raise Stopped  # nothing else can stop a thread, and the next attempt may be running
+        if is_step and self.is_idempotent and self.attempt.is_draining() and self._can_go_on_elsewhere():
+            raise GaveWay
+
+    def _can_go_on_elsewhere(self) -> bool:
+        return self.context.attempt_number < self.context.max_attempts and not self.context.cancelled.requested
+
+
+def current_run() -> Run | None:
+    """Return the run of the calling task, or None outside of a task. Raises RuntimeError if that is in doubt."""
+    if (attempt := ATTEMPT.get()) is None:
+        is_result_function = ORIGIN.get() is not None  # the inbox applies that once
+        if RUNNING and not is_result_function and threading.current_thread() is not threading.main_thread():
+            raise RuntimeError(_IN_THREAD)
+        return None
+    if attempt not in RUNNING:
+        raise RuntimeError("once was called after its task had ended; let the task wait for its threads")
+    if Run not in attempt.state:
+        if attempt.handler.capability.payload_version == CELERY:  # an announcement, which only runs hooks
+            raise RuntimeError(IN_HOOK)
+        attempt.state.setdefault(Run, Run(attempt))
+    run: Run = attempt.state[Run]
+    return run

@@ -1,0 +1,157 @@
+"""The transaction of `once` on Django's connection. It is Django's own `atomic`, entered and left step by step."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import cached_property
+from logging import getLogger
+from typing import Any, Final
+
+from django.db import Error, connections, transaction
+
+from receiver.app.extension import EXTENSIONS
+from receiver.django.installed import alias
+from receiver.django.outbox import database_of, has_transaction
+from receiver.outbox.tenants import qualified
+
+_NO_SUCH_SESSION: Final = 1094
+_ADVICE: Final = {
+    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
+    1146: "once needs the table receiver_receipts; run `python manage.py migrate`",
+}
+
+_standard_log: Final = getLogger("receiver.once")
+
+
+class Transaction:
+    """It can begin again after it has ended. The methods raise Django's errors."""
+
+    def __init__(self, connection: Any = None) -> None:
+        self.connection = connection or connections[alias()]
+        self._atomic: Any = None
+        self._hooks: list[Any] = []
+
+    @staticmethod
+    def errno_of(error: Exception) -> int | None:
+        """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
+        if not isinstance(error, Error):
+            return None
+        return error.args[0] if error.args and isinstance(error.args[0], int) else 0
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the connection has a transaction, whoever has begun it."""
+        return has_transaction(self.connection)
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
+        connection = self.connection
+        has_cause = connection.errors_occurred or connection.rollback_exc or connection.closed_in_transaction
+        return bool(connection.needs_rollback and has_cause)
+
+    @property
+    def wants_rollback(self) -> bool:
+        """Whether the application has called `set_rollback(True)`."""
+        return bool(self.connection.needs_rollback) and not self.is_broken
+
+    def plain(self) -> AbstractContextManager[None]:
+        """Return an ordinary transaction, or a savepoint."""
+        atomic: AbstractContextManager[None] = transaction.atomic(self.connection.alias)
+        return atomic
+
+    def begin(self) -> None:
+        """Open the transaction."""
+        atomic = self.plain()
+        atomic.__enter__()
+        self._atomic = atomic
+        self.connection.rollback_exc, self.connection.errors_occurred = None, False  # they are about earlier work
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> int:
+        """Execute one of our statements, and return how many rows it has found."""
+        with self._executed(sql, values) as cursor:
+            return int(cursor.rowcount)
+
+    def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
+        """Return the rows of one of our queries."""
+        with self._executed(sql, values) as cursor:
+            return list(cursor.fetchall())
+
+    def prepare_commit(self) -> None:
+        """Take the callbacks of `on_commit` from Django, which would drop them if only the COMMIT's answer were lost.
+
+        A task of `delay_on_commit` is sent now, so that it commits with the receipt. After a crash just behind the
+        COMMIT, nobody would send it.
+        """
+        hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
+        for savepoints, callback, robust in hooks:
+            if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
+                callback()
+            else:
+                self._hooks.append((savepoints, callback, robust))
+
+    def commit(self) -> None:
+        """After any error, the outcome is unknown."""
+        atomic, self._atomic = self._atomic, None
+        atomic.__exit__(None, None, None)
+
+    def run_commit_hooks(self) -> None:
+        """Call the callbacks that `prepare_commit` has taken."""
+        self.connection.run_on_commit = self._hooks
+        self.connection.run_and_clear_commit_hooks()
+
+    def roll_back(self, *, reconnect: bool = False) -> None:
+        """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
+        atomic, self._atomic = self._atomic, None
+        try:
+            if atomic is not None:
+                self.connection.set_rollback(True)
+                atomic.__exit__(None, None, None)
+        except Error:
+            reconnect = True
+        if reconnect:
+            with suppress(Error):
+                self.connection.close()
+
+    @contextmanager
+    def beside(self) -> Iterator[Transaction]:
+        """Yield a new connection whose settings can be changed. An error of the database only ends the block."""
+        try:
+            with closing(connections.create_connection(self.connection.alias)) as connection:
+                yield Transaction(connection)
+        except Error as error:
+            if (errno := self.errno_of(error)) != _NO_SUCH_SESSION:
+                _standard_log.warning("once: cannot end a session that may hold a receipt (MySQL error %s)", errno)
+
+    def fetch_uncommitted(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
+        """Return the rows of a query if only an open transaction has any. Only for the connection of `beside`."""
+        rows = self._fetch_at("READ UNCOMMITTED", sql, values)
+        return [] if self._fetch_at("READ COMMITTED", sql, values) else rows
+
+    def kill(self, session_id: int) -> None:
+        """End a session of the same account. A proxy could take a plain KILL for one of its own sessions."""
+        self.execute("PREPARE receiver_kill FROM %(kill)s", {"kill": f"KILL CONNECTION {session_id:d}"})
+        self.execute("EXECUTE receiver_kill", {})
+
+    def _fetch_at(self, level: str, sql: str, values: Mapping[str, Any]) -> list[Any]:
+        """The transaction stays open, so that a proxy keeps the next statements on the same server."""
+        for statement in ("ROLLBACK", f"SET TRANSACTION ISOLATION LEVEL {level}", "START TRANSACTION"):
+            self.execute(statement, {})
+        return self.fetch(sql, values)
+
+    @contextmanager
+    def _executed(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
+        with self.connection.cursor() as cursor:
+            try:
+                cursor.execute(qualified(sql, self._database) if self._database else sql, values)
+            except Error as error:
+                if advice := _ADVICE.get(self.errno_of(error) or 0):
+                    error.args = (error.args[0], f"{advice} ({error.args[1]})")
+                raise
+            yield cursor
+
+    @cached_property
+    def _database(self) -> str:
+        """Receipts stay in the configured database, even if the task changes to a tenant's."""
+        return database_of(self.connection).replace("%", "%%")

@@ -1,0 +1,48 @@
+"""`receiver_receipts`: a row for each call of `once` that has committed. The application's driver executes this SQL.
+
+    INSERT, with no value  ->  the application's own statements  ->  STORE_VALUE  ->  COMMIT
+
+A receipt never changes after its COMMIT. One without a value shows that a statement such as TRUNCATE has committed the
+call halfway. A transaction locks its one receipt before any of the application's rows, so a second attempt waits at the
+INSERT while it holds nothing.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final, NamedTuple
+
+PAGE: Final = 1000
+_SHORT_VALUE_BYTES: Final = 1024
+
+_OF_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
+_OF_STEP: Final = f"{_OF_HISTORY} AND step = %(step)s"
+
+INSERT: Final = (
+    "INSERT INTO receiver_receipts (task_key, queue_id, step, celery_id, task_id, attempt_id, session_id, written_at)"
+    " VALUES (%(task_key)s, %(queue_id)s, %(step)s, CONVERT(UNHEX(%(celery_id_hex)s) USING utf8mb4), %(task_id)s,"
+    " %(attempt_id)s, CONNECTION_ID(), UTC_TIMESTAMP(6))"
+)
+STORE_VALUE: Final = (
+    f"UPDATE receiver_receipts SET value = %(value)s WHERE {_OF_STEP} AND attempt_id = %(attempt_id)s AND value IS NULL"
+)
+READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_OF_STEP}"
+SHORT_VALUES: Final = (
+    f"SELECT step, value FROM receiver_receipts WHERE {_OF_HISTORY} AND step > %(after)s"
+    f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE}"
+)
+"""A page of the receipts of other attempts."""
+
+
+class Receipt(NamedTuple):
+    """A row of `READ`. `session_id` is MySQL's id of the connection that has written it."""
+
+    attempt_id: str
+    session_id: int
+    value: str | None
+
+
+def step_of(scope: str, key: str) -> str:
+    """Return the column `step`. Stored receipts depend on this, so it may never change."""
+    return hashlib.sha256(f"{scope}\n{key}".encode()).hexdigest()[:32]
