@@ -48,12 +48,13 @@ def _compare(run: Run, case: str, system: Embedded) -> None:
     kinds, tasks = ("exactly_once", "plain"), run.scaled(600, least=40)
     with sender(system, system.server, system.dsn, "once") as producer, system.worker("bench.agents.once:app"):
         for kind in kinds:
-            _run_tasks(system, producer, kind, 20)  # opens connections
+            run_tasks(system, producer, kind, 20)  # opens connections
         run.compare(case, *(Side(kind, partial(_cost, system, producer, kind, tasks)) for kind in kinds))
 
 
-def _run_tasks(system: Embedded, producer: Agent, kind: str, tasks: int) -> None:
-    producer.call("send", kind=kind, tasks=tasks, every_s=1 / TASKS_A_SECOND)
+def run_tasks(system: Embedded, producer: Agent, kind: str, tasks: int, *, a_second: int = TASKS_A_SECOND) -> None:
+    """Send tasks, and wait until their results are stored and acknowledged."""
+    producer.call("send", kind=kind, tasks=tasks, every_s=1 / a_second)
     with admin_cursor(system.server.admin.with_database(system.dsn.database)) as cursor:
         wait_until(lambda: bool(cursor.execute(_FINISHED)), "all results stored and acknowledged", 120, poll_s=0.1)
 
@@ -61,7 +62,7 @@ def _run_tasks(system: Embedded, producer: Agent, kind: str, tasks: int) -> None
 def _cost(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:
     admin, database = system.server.admin, system.dsn.database
     tables, log, statements = table_bytes(admin, database), binary_log_bytes(admin), system.statements()
-    _run_tasks(system, producer, kind, tasks)
+    run_tasks(system, producer, kind, tasks)
     used = system.statements() - statements
     logged = binary_log_bytes(admin) - log
     grown = table_bytes(admin, database) - tables
