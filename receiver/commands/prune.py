@@ -24,6 +24,7 @@ from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
+from receiver.repair.prune.receipts import Receipts
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.steps import outbox_batches
 from receiver.repair.verify.reading import Reader
@@ -48,7 +49,8 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_exposure(dsn, variable)
-    if not dry_run:  # first, because a join keeps the rows of its members
+    if not dry_run:  # first, because a join keeps the rows of its members, and a receipt those of its history
+        run(_prune_receipts(dsn, settings, older_than), variable)
         run(_prune_flows(dsn, settings, older_than), variable)
     # Before the inbox, because a row of the outbox stays unless its task has a view.
     sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
@@ -109,6 +111,26 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
                 raise
             say(f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it")
         return count
+
+
+async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-prune") as lane,
+        Lane(dsn, name="receiver-prune") as deleting,
+    ):
+        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
+        cutoffs = Cutoffs(finished=before, failed=before)
+        try:
+            await Receipts(client, lane, partial(deleting.run, budget_s=CALL_S), cutoffs).remove()
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            say(f"old rows of receiver_receipts stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE")
+        except HTTPError as error:
+            if error.code != ErrorCode.PERMISSION_DENIED:
+                raise
+            say("old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read")
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:

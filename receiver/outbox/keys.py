@@ -20,9 +20,9 @@ from receiver.records.outbox.inserts import DIGEST_LABEL
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
 
-_PREFIX: Final = "de71bed0"
+DERIVED_PREFIX: Final = "de71bed0"
 """Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
-_DERIVED: Final = re.compile(_PREFIX + "[0-9a-f]{24}")
+_DERIVED: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 DJANGO_TASK: Final = "django.task"
 """The name of all tasks of `django.tasks`. Beside the arguments, their payload has times, which differ in a replay."""
@@ -52,7 +52,7 @@ def key_for(name: str) -> str:
 
 def derived_key(text: str) -> DerivedKey:
     """Return the key that follows from a text."""
-    return DerivedKey(_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
+    return DerivedKey(DERIVED_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
 
 
 def is_derived(key: str) -> bool:

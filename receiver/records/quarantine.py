@@ -30,6 +30,11 @@ MOST: Final = 1000
 Receivers that refuse events at the same time can exceed the limit by one each.
 """
 
+KEEPS: Final = sql(
+    "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
+    " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
+)
+"""Whether an operator can still have a result of this task stored. No index has the task, so this is for rare cases."""
 DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"

@@ -37,7 +37,13 @@ _SIZES_OF: Final = (
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN"
 )
 _OF_EVENTS: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
-_OF_TASKS: Final = ("receiver_outbox", "receiver_revocations", "receiver_bodies", "receiver_control")
+_OF_TASKS: Final = (
+    "receiver_outbox",
+    "receiver_revocations",
+    "receiver_bodies",
+    "receiver_control",
+    "receiver_receipts",
+)
 _OF_FLOWS: Final = ("receiver_results", "receiver_joins", "receiver_members")
 SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS}")
 _ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS + _OF_FLOWS}")

@@ -267,7 +267,7 @@ receiver_receipts: Final = Table(
     "receiver_receipts",
     metadata,
     _key("task_key", 128, comment="任务历史中第一个任务的操作键"),
-    _id("queue_id", primary_key=True, comment="任务所在队列的标识"),
+    _id("queue_id", primary_key=True, comment="任务历史所在队列的标识"),
     _id("step", primary_key=True, comment="步骤键的摘要，与前两列一起判断是否已提交"),
     Column("celery_id", String(128), nullable=True, comment="Celery 的任务标识，其他任务为 NULL"),
     _id("task_id", comment="提交本步骤的平台任务标识"),
@@ -275,7 +275,7 @@ receiver_receipts: Final = Table(
     Column("session_id", BIGINT(unsigned=True), nullable=False, comment="写入本行的数据库连接标识"),
     Column("value", MEDIUMTEXT(), nullable=True, comment="函数的返回值，只含 ASCII 字符；尚未返回时为 NULL"),
     _time("written_at", comment="步骤开始的时间，数据库时钟的 UTC"),
-    Index("by_time", "queue_id", "written_at"),
+    Index("by_task", "queue_id", "task_id"),
     comment="Result Inbox, version 13",
     **_OPTIONS,
 )

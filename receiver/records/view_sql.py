@@ -56,10 +56,25 @@ STATES: Final = sql(
     "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
+OUTCOMES: Final = sql(
+    "SELECT task_id, state, updated_at, last_event_id,"
+    """ state <> 'SUCCEEDED' OR LOCATE('"continued":true', COALESCE(result, ''))"""
+    " FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids) ORDER BY updated_at"
+)
 SIZES: Final = sql(
     "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
+
+
+class Outcome(NamedTuple):
+    """A row of OUTCOMES, without the task's id. Only a plain success rules out that a retry has followed."""
+
+    state: str
+    stored_at: datetime
+    event_id: str
+    may_continue: bool
 
 
 class ViewState(NamedTuple):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.utils import json
 
 from orbit.protocol.encrypted import ENCRYPTED
-from receiver.celery.messages import envelope, first_sent
+from receiver.celery.messages import envelope, first_sent, steps
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
 from receiver.encryption.messages import ciphertext_in
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 KEY_ID: Final = "key_id"
 """The member with which the reference to a large message names the key of that message."""
 
-_READABLE_MEMBERS: Final = ("queue", first_sent.KEY, first_sent.TIME)
+_READABLE_MEMBERS: Final = ("queue", first_sent.KEY, first_sent.TIME, steps.LINEAGE)
 _READABLE_OF_END: Final = ("state", "code", "chord")
 _READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
 """An application can build the name in `shadow` from the arguments."""

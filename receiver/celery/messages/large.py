@@ -16,7 +16,7 @@ from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.encrypted import version_with
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
-from receiver.celery.messages import encrypted, envelope, first_sent
+from receiver.celery.messages import encrypted, envelope, first_sent, steps
 from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, STORED, Submission, stored_in
 from receiver.records.bodies.parts import INSERT_PART
 from receiver.records.results.rows import UNUSED_PIECES_S
@@ -62,7 +62,7 @@ def by_reference(task: Submission) -> Submission:
         "queue": message["queue"],
         STORED: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
-    reference |= {name: message[name] for name in (first_sent.KEY, first_sent.TIME) if name in message}
+    reference |= {name: message[name] for name in (first_sent.KEY, first_sent.TIME, steps.LINEAGE) if name in message}
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}

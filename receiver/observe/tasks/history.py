@@ -20,6 +20,8 @@ from receiver.observe.find import told_by
 from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
 from receiver.observe.tasks.state import Place, is_replaced, without_outcome
 from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
+from receiver.outbox.keys import is_derived
+from receiver.records import histories
 from receiver.records.access import Rows, if_migrated
 from receiver.records.outbox.states import RowState
 from receiver.records.results.rows import stored_id
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 
 AUDITED: Final = 10
 """People's decisions are read for so many of the last runs."""
+RECEIPTS_COUNTED: Final = 100_000
 _ATTEMPTS_MOST: Final = 100
 
 
@@ -43,7 +46,7 @@ class History(NamedTuple):
     """What has happened to a task.
 
     `call` has the whole arguments. For a task that waits for others, `members` has the first ones that it waits for,
-    each with its task if that is found.
+    each with its task if that is found. `receipts` counts the calls of `once` that all its runs have committed.
     """
 
     task: Task
@@ -55,6 +58,8 @@ class History(NamedTuple):
     failure: CeleryFailure | None = None
     flow: Flow | None = None
     members: Sequence[tuple[Member, Task | None]] = ()
+    receipts: int = 0
+    has_more_receipts: bool = False
 
 
 async def find(reader: Reader, text: str) -> Task | None:
@@ -181,6 +186,7 @@ async def history_for(reader: Reader, task: Task) -> History:
     steps = steps_of(by_workers, attempts if is_last and not is_body else [], await _audits(reader, runs[-AUDITED:]))
     sent_at = await _sent_at(reader, task, runs)
     flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
+    receipts = await _count_receipts(reader, task)
     return History(
         task=task,
         call=celery.call if celery is not None and is_last and run is not None else task.call,
@@ -191,7 +197,21 @@ async def history_for(reader: Reader, task: Task) -> History:
         failure=failure,
         flow=flow,
         members=[(one, await _member(reader, one)) for one in (*flow.held_by, *flow.pending)] if flow else (),
+        receipts=min(receipts, RECEIPTS_COUNTED),
+        has_more_receipts=receipts > RECEIPTS_COUNTED,
     )
+
+
+async def _count_receipts(reader: Reader, task: Task) -> int:
+    """Count up to one more than RECEIPTS_COUNTED."""
+    facts = task.facts
+    source = facts.run.task if facts.run else facts.unsent.entry if facts.unsent else facts.stored or facts.refusal
+    if source is None or not (key := source.key):
+        return 0
+    rows = Rows(reader.lanes, reader.settings.scope, ANSWER_S)
+    lineages = await histories.lineages_of(rows, [key]) if is_derived(key) else {}
+    found = await rows.fetch_if_migrated(histories.COUNT, task_key=lineages.get(key, key), most=RECEIPTS_COUNTED + 1)
+    return int(found[0][0]) if found else 0
 
 
 async def _member(reader: Reader, member: Member) -> Task | None:

@@ -34,6 +34,7 @@ _EARLY_ENDS: Final = {
     "UNSTARTED": "Given to a worker that did not start it",
     "UNKNOWN": "Ended with an unknown effect",
 }
+_GAVE_WAY: Final = "Paused between two steps, because its worker was stopping"
 _DECISIONS: Final = {"task.retry": "Retried", "task.cancel": "Told to stop", "task.resolve": "Resolved"}
 
 
@@ -84,6 +85,8 @@ def _is_end(entry: AuditEntry) -> bool:
 
 def _end(run: TaskSummary) -> Step:
     status = status_of(run.state, run.error_code or run.cause, run.uncommitted)
+    if run.cause == "CELERY_REQUEUED":  # after the task's own Reject, the cause is that exception
+        return Step(_time(run.updated_at), _GAVE_WAY, "", run.worker or "")
     is_telling = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
     return Step(_time(run.updated_at), _ENDS.get(status, status), (is_telling and run.cause) or "", run.worker or "")
 
@@ -94,6 +97,8 @@ def _of_attempts(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterat
             yield Step(_time(one.started_at), "Taken by a worker", "", one.worker or "")
         if one.ended_at and not (ends_run and one is attempts[-1]):
             what = _EARLY_ENDS.get(one.error_code or "") or _EARLY_ENDS.get(one.outcome or "")
+            if (one.outcome, one.error_code) == ("FAILED", "WORKER_STOPPED"):  # an interrupted one is UNKNOWN
+                what = _GAVE_WAY
             yield Step(_time(one.ended_at), what or "Failed", "" if what else one.error_code or "", one.worker or "")
 
 

@@ -6,7 +6,8 @@ sweep                       one such pass over the receiver's tables
 leftovers                   large messages, revocations and control messages, for the command and the worker
 expiry                      expired rows of Celery's result backend, for the command and the worker
 joins                       joins, their members and the blocked rows of lost chords, for the command and the worker
-awaited                     which rows must stay for the tasks that wait for others
+receipts                    the receipts of `once`, for the command and the worker
+awaited                     which rows must stay for the tasks that wait for others, and for receipts
 chords                      which chords a task or a person can still complete
 needs                       the privileges, permissions and indexes for it
 tasks                       the transaction that removes a task's rows, for the command and the worker

@@ -3,6 +3,8 @@
 Such a task reads their results from the outbox and the views. So these rows stay for as long as its join does, and
 `joins` removes that once the task cannot run any more. Whether other tasks wait for that task in turn does not matter,
 so an endless chain only keeps its last links.
+
+The same rows stay while their history has receipts of `once`, which `receipts` removes first.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from receiver.records.joins import lookups
 from receiver.records.outbox import blocked
 from receiver.records.outbox.rows import CALL_S
 from receiver.records.outbox.states import NO_QUEUE
+from receiver.repair.prune.receipts import keys_with_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -43,7 +46,7 @@ class Awaited:
         # In the order in which keys move, so that none slips by.
         found = await self._in_requests(wanted, self._queue_id) | await self._in_requests(wanted, NO_QUEUE)
         members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
-        return found.union(key for (key,) in members)
+        return found.union((key for (key,) in members), await keys_with_receipts(self._rows, wanted))
 
     async def events(self, events: Sequence[Described]) -> list[Described]:
         """Return those of these events that must stay, with their views."""

@@ -32,6 +32,7 @@ from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.needs import advice_to_grant
+from receiver.repair.prune.receipts import Receipts
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.steps import paced
 from receiver.repair.prune.sweep import Sweep
@@ -133,6 +134,7 @@ class Remover:
             keep_keys=await self._keys_to_keep(cutoffs),
         )
         in_orbit = await self._remove_in_orbit(request)
+        may_delete_receipts = await self._remove_receipts(cutoffs)
         sweep = Sweep(self._client, self._lanes, self._commit, self._settings, cutoffs)
         thorough = time.monotonic() >= self._thorough_at
         joins = Joins(self._client, self._lanes, self._commit)
@@ -153,6 +155,18 @@ class Remover:
         await leftovers.remove_control_messages()
         await leftovers.remove_bodies(cutoffs.finished)
         await leftovers.remove_revocations(cutoffs.failed)
+        if not may_delete_receipts:
+            raise RepairRefused(f"the account lacks DELETE on receiver_receipts; {await advice_to_grant(self._lanes)}")
+
+    async def _remove_receipts(self, cutoffs: Cutoffs) -> bool:
+        """Return False if some are due and the account may not delete them. Tasks without receipts can still go."""
+        try:
+            await Receipts(self._client, self._lanes, self._commit, cutoffs).remove()
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            return False
+        return True
 
     async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Orbit also keeps the failures that hold other tasks, so that a person can retry them, if there is room."""

@@ -22,6 +22,7 @@ from receiver.records.quarantine import State as EntryState
 from receiver.repair.prune import tasks
 from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.horizon import settled_until
+from receiver.repair.prune.receipts import keys_with_receipts
 from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
 from receiver.repair.prune.steps import Cleanup, outbox_batches, paced
 from receiver.restore.deliveries import events_in_orbit
@@ -188,7 +189,8 @@ class Sweep(Cleanup):
         scope = {**self._scope, "consumer_name": name}
         async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH):
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
-            gone = [one for one in page if one.event_id not in kept]
+            staying = await keys_with_receipts(self._rows, [entry.key for entry in page if entry.key])
+            gone = [one for one in page if one.event_id not in kept and one.key not in staying]
             rows = Rows(self._lanes, scope, state.CALL_S)
             sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
             request_sizes = await outbox.sizes(rows, [one.key for one in gone if one.key])
@@ -227,7 +229,8 @@ class Sweep(Cleanup):
         """
         async for page in self._outbox.unanswered(before=self._cutoffs.failed):
             removed = await removed_tasks(self._client, page, self._gone.removed_until)
-            for entries in await outbox_batches(self._rows, removed):
+            staying = await keys_with_receipts(self._rows, [row.key for row in removed])
+            for entries in await outbox_batches(self._rows, [row for row in removed if row.key not in staying]):
                 await paced(self._change(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:

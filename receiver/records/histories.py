@@ -1,0 +1,79 @@
+"""Find, count and delete the receipts of a history. The functions raise NotCommitted, and are safe to cancel.
+
+A history goes by the key of its first task. An operator's retry has that key too. A Celery task that is retried or
+sent again has a *successor* with a derived key, whose message in the outbox names the first key as its `lineage`.
+
+A history can have any number of receipts. So a page has a fixed size, and the next one skips the rest of its last task.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from receiver.records.access import keyset_pages, sql
+from receiver.records.outbox.states import REQUEST_TEXT
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from datetime import datetime
+
+    from receiver.records.access import Rows
+
+PAGE: Final = 500
+
+_BY_TASK: Final = "FROM receiver_receipts FORCE INDEX (by_task) WHERE queue_id = $queue_id"
+_BY_KEY: Final = "FROM receiver_receipts FORCE INDEX (PRIMARY) WHERE queue_id = $queue_id"
+
+ANY: Final = sql(f"SELECT 1 {_BY_TASK} LIMIT 1")
+WRITERS: Final = sql(
+    "SELECT task_id, task_key, COUNT(celery_id) > 0, MAX(written_at) FROM (SELECT task_id, task_key, celery_id,"
+    f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE}) AS page"
+    " GROUP BY task_id, task_key ORDER BY task_id"
+)
+"""The tasks that have written receipts. An id begins with its time, so the oldest come first."""
+_KEYS: Final = sql(
+    f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
+    f" ORDER BY task_key LIMIT {PAGE}) AS page ORDER BY task_key"
+)
+COUNT: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key LIMIT $most) AS counted")
+SIZES: Final = sql(
+    f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
+    f" ORDER BY task_id LIMIT {PAGE}"
+)
+DELETE: Final = sql(
+    "DELETE FROM receiver_receipts"
+    " WHERE task_key = $task_key AND queue_id = $queue_id AND step = $step AND task_id = $task_id"
+)
+"""With the task's id, a slow worker cannot delete the receipt of a new task that has the same key."""
+
+_IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
+_LINEAGES: Final = sql(
+    f"SELECT operation_key, JSON_VALUE(IF(JSON_VALID({REQUEST_TEXT}), {REQUEST_TEXT}, NULL), '$.payload.lineage')"
+    f""" {_IN_OUTBOX} AND operation_key IN ($keys) AND LOCATE('"lineage"', request)"""
+)
+KEYS_LIKE: Final = sql(
+    f"SELECT operation_key {_IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
+    " ORDER BY operation_key LIMIT $most"
+)
+
+
+class Writer(NamedTuple):
+    """A row of WRITERS. `written_at` is the time of one of the task's receipts."""
+
+    task_id: str
+    task_key: str
+    is_celery: bool
+    written_at: datetime
+
+
+async def lineages_of(rows: Rows, derived_keys: Collection[str]) -> dict[str, str]:
+    """For those of these keys that belong to successors, return the keys of their histories."""
+    found = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
+    return {key: lineage for key, lineage in found if lineage}
+
+
+async def with_receipts(rows: Rows, task_keys: Collection[str]) -> set[str]:
+    """Return those of these histories that have a receipt."""
+    pages = keyset_pages(lambda after: rows.fetch(_KEYS, keys=list(task_keys), after=after), after="")
+    return {task_key async for page in pages for (task_key,) in page}

@@ -1,0 +1,184 @@
+"""Remove the receipts of `once` when no run of their history can run again or be retried.
+
+While a history has receipts, its runs keep their outbox rows and their views; see `keys_with_receipts`. So these rows
+list its runs, also those that Orbit has yet to get or has lost, and a key is never free before its receipts are gone.
+
+| a run                     | is over                                                                             |
+| ------------------------- | ----------------------------------------------------------------------------------- |
+| is not submitted          | never, unless it was discarded as long ago as failed tasks stay                     |
+| has a stored result       | when that is old enough, and Orbit has nothing but successes under its key          |
+| has no stored result      | when it is as old as a failed task, and Orbit has removed it rather than lost it    |
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.json.values import parse_time
+from orbit.sdk import TaskState
+from receiver.outbox.keys import DERIVED_PREFIX, is_derived
+from receiver.records import histories, quarantine, view_sql
+from receiver.records.access import LONG_AGO, execute_each, keyset_pages
+from receiver.records.histories import PAGE, Writer
+from receiver.records.outbox.states import NO_QUEUE, RowState
+from receiver.repair.prune.removal import batches
+from receiver.repair.prune.steps import Cleanup, can_run, paced
+from receiver.restore.deliveries import events_in_orbit
+from receiver.restore.gone import Gone
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.sdk import OrbitClient
+    from receiver.records.access import Rows
+    from receiver.repair.prune.removal import Cutoffs
+    from receiver.repair.prune.steps import Commit
+
+RELAYED_WITHIN: Final = timedelta(minutes=1)
+"""A successor is usually submitted this soon after the end of the run before it."""
+
+
+class _Run(NamedTuple):
+    """A task of a history. `state` is that of its outbox row, and `seen_at` a time at which it was under way."""
+
+    key: str
+    task_id: str
+    seen_at: datetime
+    state: str = RowState.SUBMITTED
+
+
+async def keys_with_receipts(rows: Rows, keys: Collection[str]) -> dict[str, str]:
+    """Map those of these keys whose histories have receipts to the histories. Raises NotCommitted. Safe to cancel."""
+    if not keys or not await rows.fetch_if_migrated(histories.ANY):
+        return {}
+    history_of = {key: key for key in keys} | await histories.lineages_of(rows, list(filter(is_derived, keys)))
+    found = await histories.with_receipts(rows, set(history_of.values()))
+    return {key: history for key, history in history_of.items() if history in found}
+
+
+class Receipts(Cleanup):
+    """One pass, which comes before any outbox rows or views are removed."""
+
+    def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit, cutoffs: Cutoffs) -> None:
+        super().__init__(client, lane, commit)
+        self._cutoffs = cutoffs
+        self._successors: dict[bool, dict[str, set[str]]] = {}
+
+    async def remove(self) -> None:
+        """Remove the receipts of the histories that are over. A table that is missing or hidden has none."""
+        before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
+        fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
+        async for page in keyset_pages(fetch, after=""):
+            over = await paced(self._over_among([Writer._make(row) for row in page], thorough=False))
+            # No task writes these rows any more, so no transaction of the application can meet our locks.
+            while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in over]):
+                for batch in batches((columns, size) for *columns, size in rows):
+                    await paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
+
+    async def _over_among(self, writers: Sequence[Writer], *, thorough: bool) -> list[Writer]:
+        """Return the writers whose whole histories are over.
+
+        A live history nearly always has an old or unsent row that is not over. The newer rows are many, so they are
+        only searched, with `thorough`, if the last run that was found may have a successor.
+        """
+        runs_of = await self._runs_of(writers, thorough=thorough)
+        outcomes = await self._outcomes_of(run for own in runs_of.values() for run in own)
+        in_orbit = await self._events_in_orbit([outcome.event_id for outcome in outcomes.values()])
+        over: list[Writer] = []
+        in_doubt: list[Writer] = []
+        for writer, own in runs_of.items():
+            if await self._are_over(own, outcomes, in_orbit):
+                last = outcomes.get(max(run.task_id for run in own))
+                may_go_on = writer.is_celery and not thorough and (last is None or last.may_continue)
+                (in_doubt if may_go_on else over).append(writer)
+        return over + (await self._over_among(in_doubt, thorough=True) if in_doubt else [])
+
+    async def _runs_of(self, writers: Sequence[Writer], *, thorough: bool) -> dict[Writer, list[_Run]]:
+        """A writer counts by itself too, because a schedule's task and an operator's retry have no outbox row."""
+        has_celery = any(writer.is_celery for writer in writers)
+        successors = await self._successors_by_history(thorough=thorough) if has_celery else {}
+        task_keys = {writer.task_key for writer in writers}
+        history_of = {key: task_key for task_key in task_keys for key in (task_key, *successors.get(task_key, ()))}
+        sent: dict[str, list[_Run]] = defaultdict(list)
+        for keys in batches((key, 0) for key in history_of):
+            for row in await self._outbox.keyed(*keys):
+                if row.queue in {self._queue_id, NO_QUEUE}:
+                    sent[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
+        return {
+            writer: [_Run(writer.task_key, writer.task_id, writer.written_at), *sent[writer.task_key]]
+            for writer in writers
+        }
+
+    async def _successors_by_history(self, *, thorough: bool) -> dict[str, set[str]]:
+        """One search serves the whole pass. A successor that is sent meanwhile follows a run that is not over."""
+        if thorough not in self._successors:
+            found: dict[str, set[str]] = defaultdict(set)
+            async for keys in self._derived_keys(thorough=thorough):
+                for key, history in (await paced(keys_with_receipts(self._rows, keys))).items():
+                    if key != history:
+                        found[history].add(key)
+            self._successors[thorough] = found
+        return self._successors[thorough]
+
+    async def _derived_keys(self, *, thorough: bool) -> AsyncIterator[list[str]]:
+        if thorough:
+            async for rows in self._rows.pages(histories.KEYS_LIKE, PAGE, pattern=f"{DERIVED_PREFIX}%"):
+                yield [key for (key,) in rows]
+            return
+        pages_of = partial(self._outbox.pages, queues=(self._queue_id, NO_QUEUE))
+        unsent = pages_of(RowState.REFUSED, RowState.WAITING)
+        for pages in (unsent, pages_of(RowState.SUBMITTED, before=self._cutoffs.finished + RELAYED_WITHIN)):
+            async for page in pages:
+                yield [row.key for row in page if is_derived(row.key)]
+
+    async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
+        """If several names of the receiver have stored a task's result, the latest counts."""
+        names, found = await self._outbox.names(), {}
+        for task_ids in batches((task_id, 0) for task_id in {run.task_id for run in runs}):
+            for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
+                found[task_id] = view_sql.Outcome(*columns)
+        return found
+
+    async def _events_in_orbit(self, event_ids: list[str]) -> set[str]:
+        """Unlike a search by key, this takes one request for many tasks, and also finds those of other applications."""
+        found: set[str] = set()
+        for subscription in (await self._client.list_subscriptions()).subscriptions:
+            found |= await events_in_orbit(self._client, subscription.subscription_id, event_ids)
+        return found
+
+    async def _are_over(self, runs: Sequence[_Run], outcomes: dict[str, view_sql.Outcome], in_orbit: set[str]) -> bool:
+        for run in runs:
+            if not await self._is_over(run, outcomes.get(run.task_id), in_orbit):
+                return False
+        return True
+
+    async def _is_over(self, run: _Run, outcome: view_sql.Outcome | None, in_orbit: set[str]) -> bool:
+        if run.state != RowState.SUBMITTED:
+            return run.state == RowState.DISCARDED and run.seen_at < self._cutoffs.failed
+        if outcome is None:
+            return run.seen_at < self._cutoffs.failed and await self._is_removed_without_result(run)
+        has_succeeded, is_in_orbit = outcome.state == TaskState.SUCCEEDED, outcome.event_id in in_orbit
+        if outcome.stored_at >= self._cutoffs.finished or (is_in_orbit and not has_succeeded):
+            return False
+        # Orbit removes a success last of all tasks with its key, so the usual case needs no further request.
+        return (has_succeeded and not is_in_orbit) or not await can_run(self._client, run.key)
+
+    async def _is_removed_without_result(self, run: _Run) -> bool:
+        """A result that waits in Orbit or in the quarantine can hold a successor, even if it is a success."""
+        if (await self._client.find_tasks(run.key)).tasks:
+            return False
+        if await self._removed_until() < run.seen_at:
+            return False
+        return not await self._rows.fetch_if_migrated(quarantine.KEEPS, task_id=run.task_id, since=self._cutoffs.failed)
+
+    async def _removed_until(self) -> datetime:
+        """Any subscription tells it. `get_removal` would need a permission that `receiver prune` does not have."""
+        for subscription in (await self._client.list_subscriptions()).subscriptions:
+            if until := await Gone(self._client, self._rows.lane, {}, subscription.subscription_id).removed_until():
+                return parse_time(until, "removed_until").replace(tzinfo=None)
+        return LONG_AGO

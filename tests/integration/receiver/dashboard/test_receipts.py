@@ -1,0 +1,57 @@
+"""The page of a task with steps of `once`."""
+
+import signal
+from collections import Counter
+from secrets import token_urlsafe
+
+import pytest
+
+from receiver.observe.tasks import history
+from tests.support.database.admin import sql
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
+from tests.support.receiver.receipt_jobs import endless, endless_in_app, reject, working
+
+# ruff: noqa: F811 - the fixture
+
+NAMES = ("plain", "secret", "large", "app")
+
+
+@pytest.mark.long
+async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk, monkeypatch):
+    desk.variables["RECEIVER_ENCRYPTION_KEYS"] = key = token_urlsafe(32) + "="
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", key)
+    secret, large = endless.s("secret").set(encrypted=True), endless.s("large", "x" * 400_000)
+    await desk.send(plain=endless.s("plain"), secret=secret, large=large)
+    await desk.commit(endless_in_app.statement("app", key="app"))
+    async with working(desk) as worker:
+        await eventually(desk.notes, lambda notes: all(notes.count(name) > 2 for name in NAMES))
+        assert "Steps committed" in (await desk.open("task?id=plain")).text
+        worker.send(signal.SIGTERM)
+        assert (await worker.ended())[0] == 0
+    steps = Counter(await desk.notes())
+
+    async def assert_pages():
+        for name in NAMES:
+            page = await desk.open(f"task?id={name}")
+            assert f"Steps committed {steps[name]} " in page.text, name
+            assert "Paused between two steps" in page.text, name
+            assert [word for word in ("Failed", "exception", "urgent") if word in page.html] == [], name
+
+    await assert_pages()
+    desk.broken.unlink()
+    async with working(desk):
+        await desk.until(**dict.fromkeys(NAMES, "succeeded"))
+        await assert_pages()
+        assert (await desk.open("./")).title == "Everything works"
+
+        desk.broken.touch()
+        await desk.send(rejected=reject.s())
+        await desk.until(rejected="succeeded")
+        assert "Asked to be requeued" in (await desk.open("task?id=rejected")).text
+
+    monkeypatch.setattr(history, "RECEIPTS_COUNTED", 2)
+    assert "Steps committed 2+" in (await desk.open("task?id=app")).text
+    await sql(desk.dsn, "DROP TABLE receiver_receipts")
+    page = await desk.open("task?id=app")
+    assert (page.status, "Steps committed" in page.text) == (200, False)
