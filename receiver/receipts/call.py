@@ -114,12 +114,15 @@ class Call:
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
         token = INSIDE.set(self._transaction)
         try:
-            value = self._function(*args, **kwargs)
+            with self._transaction.noting_rollback():
+                value = self._function(*args, **kwargs)
         finally:
             INSIDE.reset(token)
         stored = self._stored(value)
         if self._transaction.wants_rollback:
             raise _RolledBack(stored)
+        if not self._transaction.is_broken:
+            self._transaction.prepare_commit()  # it can break the transaction: Celery's signals catch all errors
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt.
         if (
@@ -130,7 +133,6 @@ class Call:
                 "has lost its transaction, so none of its rows are written; it must not close the connection, nor"
                 " catch a deadlock, nor catch another database error without an inner atomic"
             )
-        self._transaction.prepare_commit()
         self._has_sent_commit = True
         self._transaction.commit()
         return receipts.Receipt(self._run.context.attempt_id, 0, stored)

@@ -31,6 +31,8 @@ class Transaction:
         self.connection = connection or connections[alias()]
         self._atomic: Any = None
         self._hooks: list[Any] = []
+        self.wants_rollback = False
+        """Whether the application has called `set_rollback(True)` for the whole transaction."""
 
     @staticmethod
     def errno_of(error: Exception) -> int | None:
@@ -47,14 +49,23 @@ class Transaction:
     @property
     def is_broken(self) -> bool:
         """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
-        connection = self.connection
-        has_cause = connection.errors_occurred or connection.rollback_exc or connection.closed_in_transaction
-        return bool(connection.needs_rollback and has_cause)
+        return bool(self.connection.needs_rollback) and not self.wants_rollback
 
-    @property
-    def wants_rollback(self) -> bool:
-        """Whether the application has called `set_rollback(True)`."""
-        return bool(self.connection.needs_rollback) and not self.is_broken
+    @contextmanager
+    def noting_rollback(self) -> Iterator[None]:
+        """Set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
+        connection, set_rollback = self.connection, self.connection.set_rollback
+
+        def note(rollback: bool) -> None:
+            set_rollback(rollback)
+            if not any(connection.savepoint_ids):  # otherwise, it only concerns an inner block
+                self.wants_rollback = rollback
+
+        self.wants_rollback, connection.set_rollback = False, note
+        try:
+            yield
+        finally:
+            del connection.set_rollback
 
     def plain(self) -> AbstractContextManager[None]:
         """Return an ordinary transaction, or a savepoint."""
@@ -66,7 +77,6 @@ class Transaction:
         atomic = self.plain()
         atomic.__enter__()
         self._atomic = atomic
-        self.connection.rollback_exc, self.connection.errors_occurred = None, False  # they are about earlier work
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
         """Execute one of our statements, and return how many rows it has found."""

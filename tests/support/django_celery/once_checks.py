@@ -14,6 +14,7 @@ from uuid import uuid4
 import pytest
 from asgiref.sync import sync_to_async
 from celery import Celery
+from celery.signals import after_task_publish
 from django.db import DatabaseError, connection, transaction
 
 from orbit.sdk.runner.current import ATTEMPT
@@ -263,6 +264,35 @@ def catching_an_error():
         write("a" * 100)
 
 
+def catching_a_duplicate():
+    """`bulk_create`, `delete` and `add` have such a block without a savepoint."""
+    write("a")
+    with suppress(DatabaseError), transaction.atomic(savepoint=False):
+        sql("INSERT INTO words VALUES (-1, ''), (-1, '')")
+
+
+def test_a_dry_run_can_have_handled_an_error_in_a_savepoint(in_task):
+    def dry_run():
+        with transaction.atomic():
+            catching_an_error()
+        transaction.set_rollback(True)
+        return "tried"
+
+    assert (in_task(once(dry_run)), words()) == ("tried", [])
+
+
+def test_an_error_that_celery_catches_while_it_sends_a_task_of_on_commit_is_noticed(in_task, task):
+    note = task()(write)
+
+    @after_task_publish.connect(sender=note.name)
+    def record(**_):
+        catching_an_error()
+
+    with pytest.raises(RuntimeError, match="lost its transaction"):
+        in_task(once(lambda: note.delay_on_commit(write("b"))))
+    assert words() == []
+
+
 @pytest.mark.parametrize(
     ("work", "said"),
     [
@@ -275,6 +305,8 @@ def catching_an_error():
         (once(lambda: (write("a"), connection.close())), "lost its transaction"),
         (once(lambda: (write("a"), sql("ROLLBACK"), write("b"))), "lost its transaction"),
         (once(catching_an_error), "lost its transaction"),
+        (once(catching_a_duplicate), "lost its transaction"),
+        (once(lambda: (transaction.atomic(transaction.set_rollback)(True), catching_a_duplicate())), "lost its"),
         (once(lambda: (write(word) for word in "ab")), "generator"),
     ],
 )
