@@ -168,8 +168,12 @@ django_sites := .cache/django-oldest .cache/django-newest
 .cache/django-newest/.backport: .cache/django-newest/.installed
 	@$(pip_site) django-tasks >&2
 	@touch $@
+# The tests of `once` also need Celery and pytest, so they run in .venv, and only take the driver from here.
+.cache/mysqlclient/.installed: $(installed)
+	@$(venv)/bin/python -m pip --disable-pip-version-check install --quiet --upgrade --target $(@D) mysqlclient >&2
+	@touch $@
 .PHONY: test-django
-test-django: test-plugins $(django_sites:=/.mysqlclient) .cache/django-newest/.backport ## Test the plugins, and the oldest and newest Django with both drivers
+test-django: test-plugins .cache/mysqlclient/.installed $(django_sites:=/.mysqlclient) .cache/django-newest/.backport ## Test the plugins, and the oldest and newest Django with both drivers
 	@for site in $(django_sites); do for driver in PyMySQL mysqlclient; do \
 	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
 	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
@@ -180,6 +184,9 @@ test-django: test-plugins $(django_sites:=/.mysqlclient) .cache/django-newest/.b
 	    pytest -q tests/integration/receiver/test_django_tasks.py || exit; \
 	done
 	@SITE_PYTHON=$(CURDIR)/.cache/django-newest/bin/python pytest -q tests/integration/receiver/check_django_6.py
+	@echo "once with mysqlclient"
+	@PYTHONPATH=$(CURDIR)/.cache/mysqlclient SITE_DRIVER=mysqlclient \
+	  pytest -q tests/faults/once/test_commits.py tests/integration/receiver/receipts/test_rules.py
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4

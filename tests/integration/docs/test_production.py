@@ -33,7 +33,7 @@ pymysql.install_as_MySQLdb()
 INSTALLED_APPS += ["shop"]
 DATABASES["default"] = {database}
 CELERY_BROKER_URL = "redis://127.0.0.1:1"
-CELERY_BEAT_SCHEDULE = {{"interest": {{"task": "shop.tasks.credit", "schedule": 0.5, "args": (2, 1)}}}}
+CELERY_BEAT_SCHEDULE = {{"interest": {{"task": "shop.tasks.reward", "schedule": 0.5, "args": (2, 1)}}}}
 CELERY_WORKER_CONCURRENCY = 1
 ```
 ```python
@@ -63,6 +63,22 @@ python manage.py makemigrations shop
 """
 """The project before its move, in the form of a page."""
 
+EXACTLY_ONCE = """
+```python
+# shop/tasks.py
+from django.db.models.signals import post_save
+
+
+@shared_task(exactly_once=True)
+def reward(wallet_id, cents):
+    Wallet.objects.filter(id=wallet_id).update(cents=F("cents") + cents)
+
+
+post_save.connect(lambda instance, **_: reward.delay(3, instance.cents), Payment, weak=False)
+```
+"""
+"""Beside the README's task with `once`, this one credits each payment to the third wallet."""
+
 
 class Shop(Reader):
     def __init__(self, runs, dsn):
@@ -70,7 +86,7 @@ class Shop(Reader):
         ((host, port),) = dsn.hosts
         login = {"HOST": host, "PORT": port, "USER": dsn.user, "PASSWORD": dsn.password, "NAME": dsn.database}
         self.follow(PROJECT.format(database=login | {"ENGINE": "django.db.backends.mysql"}))
-        self.follow(f"```python\n{SETTINGS}```\n```python\n{TASKS}```")
+        self.follow(f"```python\n{SETTINGS}```\n```python\n{TASKS}```{EXACTLY_ONCE}")
         self._login = f"--no-defaults --host={host} --port={port} --user={dsn.user}"
         self._database = dsn.database
         runs.environ["MYSQL_PWD"] = dsn.password
@@ -87,6 +103,9 @@ class Shop(Reader):
     def cents(self, wallet):
         return int(self.client(f"mysql -N shop -e 'SELECT cents FROM shop_wallet WHERE id = {wallet}'"))
 
+    def wallets(self):
+        return self.cents(1), self.cents(3)
+
     def work_until(self, reached):
         worker = self.serve(COMMANDS.splitlines()[-1], "working")
         wait_until(reached, "the credit", deadline_s=START_S)
@@ -98,7 +117,7 @@ class Shop(Reader):
 def shop(runs, own_database):  # noqa: F811
     moved = Shop(runs, own_database.dsn)
     moved.run(COMMANDS.splitlines()[1])
-    moved.call("Wallet.objects.create(id=1); Wallet.objects.create(id=2)")
+    moved.call("Wallet.objects.create(id=1); Wallet.objects.create(id=2); Wallet.objects.create(id=3)")
     return moved
 
 
@@ -107,14 +126,14 @@ def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
     shop.call("pay_in(1, 1999); transaction.set_autocommit(False); pay_in(1, 7); transaction.rollback()")
     shop.client(back_up)
     shop.call("pay_in(1, 500)")
-    shop.work_until(lambda: shop.cents(1) >= 2499)
-    assert shop.cents(1) == 2499
+    shop.work_until(lambda: min(shop.wallets()) >= 2499)
+    assert shop.wallets() == (2499, 2499)
 
     shop.client(restore)
 
-    assert shop.cents(1) == 0
-    shop.work_until(lambda: shop.cents(1))
-    assert shop.cents(1) == 1999
+    assert shop.wallets() == (0, 0)
+    shop.work_until(lambda: all(shop.wallets()))
+    assert shop.wallets() == (1999, 1999)
     shop.run(*PAGE.blocks("When a task fails"))
 
 
@@ -128,8 +147,8 @@ def test_a_paused_queue_lets_a_person_cancel_the_tasks_of_a_backup(shop):
     shop.run("python manage.py orbit task cancel --all --state waiting; python manage.py orbit queue resume")
 
     shop.call("pay_in(1, 1)")
-    wait_until(lambda: shop.cents(1), "the later credit", deadline_s=START_S)
-    assert shop.cents(1) == 1
+    wait_until(lambda: all(shop.wallets()), "the later credit", deadline_s=START_S)
+    assert shop.wallets() == (1, 1)
 
 
 def test_the_flows_of_their_page_come_to_their_sums(shop):
@@ -204,7 +223,7 @@ def test_tasks_that_end_while_mysql_is_away_and_beat_lose_nothing(runs, own_mysq
     shop.run(COMMANDS.splitlines()[1])
     shop.call(
         "Wallet.objects.create(id=1); Wallet.objects.create(id=2); mail.delay('stored'); book.delay('retried', 1);"
-        " book.apply_async(('ignored', 10), ignore_result=True); (mail.si('chained') | credit.si(1, 100)).delay();"
+        " book.apply_async(('ignored', 10), ignore_result=True); (mail.si('chained') | reward.si(1, 100)).delay();"
         " forward.delay('forwarded', 1000)"
     )
     (calls := shop.folder / "calls").touch()

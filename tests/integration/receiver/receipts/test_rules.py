@@ -8,6 +8,7 @@ from subprocess import run
 from receiver.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.django_celery.site import PACKAGE
+from tests.support.django_once.site import DRIVER
 from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
 
 PYTEST = "import django, pytest, sys; django.setup(); sys.exit(pytest.main(sys.argv[1:]))"
@@ -16,7 +17,7 @@ OPTIONS = ("-q", "--tb=short", "--noconftest", "-c", "/dev/null", "--rootdir", R
 
 async def test_each_write_commits_once_or_gets_a_clear_error(own_database):  # noqa: F811
     await init(own_database.dsn)
-    variables = {
+    variables = DRIVER | {
         "DJANGO_SETTINGS_MODULE": f"{PACKAGE}.settings",
         "SITE_DATABASE": own_database.dsn.render(),
         "RECEIVER_ENCRYPTION_KEYS": token_urlsafe(32) + "=",

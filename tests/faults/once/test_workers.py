@@ -1,0 +1,88 @@
+"""A task with `once` loses its worker, and another one takes over."""
+# ruff: noqa: F811 - the fixture `site` is imported
+
+import signal
+from contextlib import AsyncExitStack, ExitStack
+
+import pytest
+
+from tests.support.celery_compared.systems import running_redis
+from tests.support.django_once.site import KINDS, frozen, rows_of_import, said, site  # noqa: F401
+from tests.support.receiver.process import ReceiverProcess
+
+pytestmark = pytest.mark.long
+
+POOLS = pytest.mark.parametrize("pool", ["--processes", "--threads"])
+
+
+async def import_until_third_step(site, names):
+    for kind, name in zip(KINDS, names, strict=True):
+        await site.send(f"send_steps({kind!r}, {name!r}, 5)")
+        await site.points.reached(f"{name}.2")
+
+
+async def stop(worker):
+    worker.send(signal.SIGTERM)
+    assert (await worker.ended())[0] == 0
+
+
+@POOLS
+async def test_at_sigterm_each_kind_of_task_finishes_its_step_and_goes_on_in_another_worker(site, pool):
+    names = [f"deployed-{kind}{pool}" for kind in KINDS]
+    for name in names:
+        site.points.order("await_sigterm", f"{name}.2")
+    async with site.working("-c", "3", pool) as old:
+        await import_until_third_step(site, names)
+        await stop(old)
+    async with site.working("-c", "3", pool) as new:
+        await site.until_idle()
+        await stop(new)
+
+    for name in names:
+        assert (await site.rows(name), site.points.calls(name)) == (rows_of_import(5), [0, 1, 2, 3, 4])
+        assert await site.writers(name) == [old.pid] * 3 + [new.pid] * 2
+    assert not said(old, "Traceback")
+
+
+@POOLS
+async def test_a_frozen_worker_loses_its_receipts_and_writes_nothing_when_it_wakes(site, pool):
+    names = [f"frozen-{kind}{pool}" for kind in KINDS]
+    async with site.working("-c", "3", pool) as old, AsyncExitStack() as workers:
+        with ExitStack() as freeze:
+            with site.points.holding(*(f"{name}.2" for name in names)):
+                await import_until_third_step(site, names)
+                new = await workers.enter_async_context(site.working("-c", "3", pool))
+                freeze.enter_context(frozen(old.pid))
+            await site.until_idle()
+        await stop(old)
+        await stop(new)
+
+    assert said(new, "ending MySQL session") == len(names)
+    for name in names:
+        assert (await site.rows(name), site.points.calls(name)) == (rows_of_import(5), [0, 1, 2, 2, 3, 4])
+        assert await site.writers(name) == [old.pid] * 2 + [new.pid] * 3
+
+
+@pytest.fixture
+def redis(tmp_path):
+    with running_redis(tmp_path) as url:
+        yield url
+
+
+async def test_under_celery_worker_it_is_a_plain_transaction_and_warns_once(site, redis):
+    tasks = "tests.support.django_once.tasks"
+    sending = f"from {tasks} import whole; [whole.delay('plain', step) for step in range(3)]"
+    receipts = await site.column("SELECT COUNT(*) FROM receiver_receipts")
+    site.points.order("fail", "plain.1")
+    await site.manage("shell", "-c", sending, SITE_BROKER=redis)
+
+    command = ("-A", f"{tasks}:celery", "worker", "-c", "1", "--without-mingle")
+    async with ReceiverProcess(*command, variables=site.variables | {"SITE_BROKER": redis}, module="celery") as worker:
+        try:
+            await site.points.reached("plain.2.committed")
+        finally:
+            await stop(worker)  # its child would survive SIGKILL
+
+    assert await site.rows("plain") == [(0, 0), (2, 0)]
+    assert said(worker, "only a plain transaction under `celery worker`") == 1
+    assert await site.column("SELECT COUNT(*) FROM receiver_receipts") == receipts

@@ -1,0 +1,1 @@
+"""A Django site whose tasks use `once`, for tests with real workers."""
