@@ -50,10 +50,11 @@ $(installed): $(locked) pyproject.toml
 parallel := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 
 .PHONY: lint
-lint: $(installed) ## Check style, types and imports between packages
+lint: $(installed) ## Check style, types, imports between packages, and the place of SQL
 	@ruff check .
 	@ruff format --check .
 	@mypy
+	@python -m tests.support.misplaced_sql
 	@lint-imports pyproject.toml
 	@lint-imports --no-cache imports-at-start.toml  # a shared cache would hide the changes that the first run has seen
 
