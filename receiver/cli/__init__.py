@@ -4,11 +4,9 @@ Help, completion and wrong options must be quick, so this package imports no dat
 
 lazy                 loads the work of a command when its arguments are right
 options              the options that several commands have
-celery_options       what `work` says to an option of `celery worker`
-running              init, migrate, demo, consume and work
+running              init, migrate, make-key, demo, consume and work
 reading              doctor, status, tasks, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
-keys                 make-key
 outbox, quarantine   the commands below these two
 
 Data goes to stdout, logs and errors to stderr.
@@ -23,7 +21,7 @@ import click
 
 from orbit.runtime.exports import lazy_exports
 from orbit.terminal.completion import completion
-from receiver.cli import keys, outbox, quarantine, reading, repairing, running
+from receiver.cli import outbox, quarantine, reading, repairing, running
 
 __all__ = ["main", "run_consume", "run_demo"]
 __getattr__, __dir__ = lazy_exports(
@@ -33,7 +31,7 @@ __getattr__, __dir__ = lazy_exports(
 
 @click.group(
     commands=[
-        *(running.init, running.migrate, running.demo, running.consume, running.work, keys.make_key),
+        *(running.init, running.migrate, running.demo, running.consume, running.work, running.make_key),
         *(reading.doctor, reading.status, reading.tasks, reading.show, reading.tail, reading.verify),
         *(repairing.bind, repairing.dismiss, repairing.prune),
         *(repairing.rebuild_view, repairing.replay, repairing.reprocess),

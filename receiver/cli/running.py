@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import secrets
+from base64 import urlsafe_b64encode
 from typing import Final
 
 import click
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
+from orbit.runtime.advice import as_typed
 from orbit.terminal.examples import examples
 from orbit.terminal.options import DRAIN, processes_options, queues_option
-from receiver.cli.celery_options import WorkCommand, loglevel_option
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import log_level_option, serving_options
+from receiver.cli.options import LOG_LEVEL, log_level_option, serving_options
 
 _wait_option: Final = click.option(
     "--wait",
@@ -20,6 +22,22 @@ _wait_option: Final = click.option(
     show_envvar=True,
     help="If MySQL or Orbit is unavailable at the start, wait for it instead of exiting.",
 )
+
+_NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
+_INSTEAD_OF_CELERY: Final = {
+    "-s --schedule --schedule-filename": "leave it out, because --beat keeps its state in the database",
+    "-P --pool": "use --processes or --threads, or Celery's setting worker_pool",
+    "-E --events --task-events": "there are no events; use --page, or the metrics of --http",
+    "-X --exclude-queues": "name the other queues with --queues",
+    "-I --include": "use Celery's setting imports",
+    "--time-limit": "use Celery's setting task_time_limit",
+    "--soft-time-limit": "use Celery's setting task_soft_time_limit",
+    "--autoscale": "use --concurrency",
+    "--purge --discard": "use `orbit task cancel --all`",
+    "-D --detach --pidfile -f --logfile --uid --gid --umask": "leave that to a supervisor such as systemd",
+    "-O --optimization --prefetch-multiplier --disable-prefetch": "leave it out, because no task is prefetched",
+    "-S --statedb --without-gossip --without-mingle --without-heartbeat --heartbeat-interval": _NOT_NEEDED,
+}
 
 
 @click.command(
@@ -96,6 +114,42 @@ def consume() -> None:
     """
 
 
+def _use_loglevel(ctx: click.Context, _option: click.Parameter, level: str | None) -> None:
+    """Celery's line about a success has the return value, so only Celery's own option asks for it."""
+    if level is not None:
+        import logging
+
+        ctx.default_map = {"log_level": level}
+        logging.getLogger("celery.app.trace").setLevel(level)
+
+
+loglevel_option: Final = click.option(
+    "--loglevel",
+    "-l",
+    type=LOG_LEVEL,
+    is_eager=True,
+    expose_value=False,
+    callback=_use_loglevel,
+    help="Like --log-level, but from INFO on, Celery also logs each success with its return value.",
+)
+
+
+class WorkCommand(LazyCommand):
+    """Says what to use instead of an option that only `celery worker` has."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments. Raises UsageError."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            for names, instead in _INSTEAD_OF_CELERY.items():
+                if error.option_name in names.split():
+                    raise click.UsageError(
+                        f"{error.option_name} is an option of `celery worker`; {as_typed(instead)}", ctx
+                    ) from None
+            raise
+
+
 @click.command(
     cls=WorkCommand,
     work="receiver.commands.work:work",
@@ -147,3 +201,14 @@ def work() -> None:
 
     After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
     """
+
+
+# It reads no settings, because those may not load until they have a key.
+@click.command()
+def make_key() -> None:
+    """Print a new key for RECEIVER_ENCRYPTION_KEYS.
+
+    Keep it with your other secrets, and not in the database or its backups. Without it, nobody can read or run the
+    tasks that it has encrypted.
+    """
+    click.echo(urlsafe_b64encode(secrets.token_bytes(32)).decode())

@@ -13,7 +13,7 @@ from receiver.commands.run import say, with_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
-from receiver.observe.stalls.cancelled import cancelled_chords
+from receiver.observe.stalls.internal import cancelled_chords
 from receiver.records.joins.states import State
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S

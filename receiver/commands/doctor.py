@@ -21,9 +21,8 @@ from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
-from receiver.commands.ignored import ignored_with
+from receiver.commands.ignored import doubt_about_retention, ignored_with
 from receiver.commands.orbit import orbit_variables
-from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription

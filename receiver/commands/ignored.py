@@ -1,4 +1,4 @@
-"""The settings and task options that a command's process ignores."""
+"""The settings and task options that a command's process ignores, or reads otherwise than their author may mean."""
 
 from __future__ import annotations
 
@@ -6,17 +6,23 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
+from orbit.runtime.settings import Environment
+from orbit.terminal.durations import doubt_about, spelled_out
 from receiver.app.misspelt import find_ignored
+from receiver.config.retention import RETENTION_VARIABLE, times_in
 from receiver.django.installed import django_settings, is_running
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from receiver.app.extension import Ignored
+    from receiver.config.retention import Retention
 
 _log: Final = get_logger(__name__)
 
 
 def ignored_with(handler: object) -> list[Ignored]:
-    """Return them for this process, whose handler can be None."""
+    """Return the ignored ones for this process, whose handler can be None."""
     return find_ignored(os.environ, django_settings() if is_running() else None, handler)
 
 
@@ -24,3 +30,22 @@ def warn_of_ignored(handler: object) -> None:
     """Log a warning for each."""
     for ignored in ignored_with(handler):
         _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
+
+
+def doubt_about_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
+    """Return what an ambiguous RECEIVER_RETENTION means and how to say so, or None. `retention` is in effect."""
+    if retention is None:
+        return None
+    finished, failed = map(spelled_out, retention)
+    effect = f"tasks are removed after {finished}" + ("" if failed == finished else f", and failed ones after {failed}")
+    if text := Environment(variables).optional(RETENTION_VARIABLE):
+        doubt = next(filter(None, map(doubt_about, times_in(text))), None)
+        forms = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
+        return doubt and f"{RETENTION_VARIABLE}: {doubt}, so {effect}. {forms}"
+    # In other settings of Django, None often means "for ever".
+    if is_running() and hasattr(django_settings(), RETENTION_VARIABLE):
+        return (
+            f"{RETENTION_VARIABLE}: None or an empty text means the default, so {effect}."
+            ' To keep all tasks, set it to "off"; to keep the default, remove the setting'
+        )
+    return None

@@ -15,10 +15,11 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
-from orbit.terminal.lines import word
+from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
+from orbit.terminal.lines import printable, word
 from receiver.commands.errors import sentence
 from receiver.commands.orbit import find_orbit_variables
-from receiver.commands.run import say
+from receiver.commands.run import USAGE, fail, say
 from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import VARIABLE
 from receiver.quarantine.rows import Quarantine
@@ -31,6 +32,7 @@ from receiver.setup.subscribe import located
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 
+    from orbit.protocol.http.celery import CeleryHistory
     from orbit.terminal.lines import Members
     from receiver.quarantine.rows import Entry
     from receiver.records.queries import StoredEvent
@@ -91,6 +93,25 @@ async def with_discards(entries: list[Entry]) -> list[Entry]:
     """Return the entries, with the state DISCARDED for each open one whose delivery was discarded in Orbit."""
     discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is State.OPEN])
     return [one._replace(state=State.DISCARDED) if one.delivery_id in discarded else one for one in entries]
+
+
+async def history_named(typed: str) -> CeleryHistory | None:
+    """Return the tasks with this id of Celery, or None if Orbit has none or cannot be asked. Only it has an index."""
+    return await ask_orbit(lambda client, _: history_of(client, typed), "Orbit cannot be asked for Celery's ids")
+
+
+def task_in(typed: str, history: CeleryHistory | None) -> NamedTask:
+    """Return the newest task of the history, or else take the text as Orbit's id. Exit if it is neither."""
+    if history is not None:
+        return NamedTask(history.tasks[-1].task_id, history)
+    if (task_id := as_orbit_id(typed)) is None:
+        fail(f"no task with Celery's id {printable(typed)} was found", USAGE)
+    return NamedTask(task_id)
+
+
+async def task_to_repair(typed: str) -> str:
+    """Return Orbit's id. One in Orbit's own form is taken as it is, because a repair may have to work without Orbit."""
+    return typed.lower() if has_orbit_form(typed) else task_in(typed, await history_named(typed)).task_id
 
 
 def members_of(stored: StoredEvent) -> Members:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
+from receiver.commands.reading import task_to_repair
 from receiver.commands.run import FAILURE, say, with_settings
-from receiver.commands.task_ids import task_to_repair
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure

@@ -21,8 +21,8 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
+from receiver.commands.reading import task_to_repair
 from receiver.commands.run import FAILURE, fail, read_located, run, say
-from receiver.commands.task_ids import task_to_repair
 from receiver.consume.run import find_subscription
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import Kind

@@ -22,12 +22,13 @@ from receiver.commands.reading import (
     ask_orbit,
     damage,
     document,
+    history_named,
     members_of,
     open_tables,
+    task_in,
     with_discards,
 )
 from receiver.commands.run import FAILURE, fail, say, with_settings
-from receiver.commands.task_ids import history_named, task_in
 from receiver.commands.tasks import say_state
 from receiver.flows.reading import Flows
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress

@@ -23,12 +23,12 @@ from orbit.terminal.printer import Printer
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
-from receiver.observe.reviews import is_queue_paused, read_causes, reviews_in, unstarted_in
 from receiver.observe.survey import CHECKS, Survey, answered
 from receiver.observe.survey import survey as survey_with
 from receiver.observe.tasks.reader import Reader
 from receiver.observe.tasks.state import State
 from receiver.observe.tasks.summary import summary_of, verdict_on
+from receiver.observe.waiting import is_queue_paused, read_causes, reviews_in, unstarted_in
 from receiver.settings import load_consume
 
 if TYPE_CHECKING:

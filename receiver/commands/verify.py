@@ -16,8 +16,7 @@ from receiver.commands.run import FAILURE, clear_line, read_located, read_settin
 from receiver.consume.run import find_subscription
 from receiver.records.outbox.rows import Outbox
 from receiver.repair.verify.examine import examine
-from receiver.repair.verify.outbox import compare_outbox
-from receiver.repair.verify.platform import compare
+from receiver.repair.verify.platform import compare, compare_outbox
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.restore.loss import LossCheck

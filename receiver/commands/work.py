@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import socket
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from operator import itemgetter
@@ -20,6 +21,7 @@ from orbit.runtime.process.lifetime import show_crashes
 from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import shutdown_signals
+from orbit.runtime.task_logs import escaped
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import DRAIN_S as TASKS_DRAIN_S
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
@@ -31,17 +33,16 @@ from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
-from receiver.commands.banner import Banner
 from receiver.commands.errors import log_end
-from receiver.commands.ignored import warn_of_ignored
+from receiver.commands.ignored import doubt_about_retention, warn_of_ignored
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
-from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
 from receiver.commands.serving import dashboard_of
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
 from receiver.django.installed import is_running
+from receiver.encryption.keys import encrypts_all
 from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE
 from receiver.handler.function import is_handler_named
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from orbit.runtime.monitor import Address
+    from orbit.sdk import OrbitClient
     from receiver.app.extension import Companion
     from receiver.consume.run import ServePage
     from receiver.observe.monitor import Monitor
@@ -237,3 +239,67 @@ def _late(signals: int) -> int:
     """
     _log.warning("stopped before the drain was complete", signals=signals)
     return FAILURE
+
+
+class Banner:
+    """The log event `working` for programs, and at a terminal a few plain lines for people."""
+
+    def __init__(self, app: App, name: str) -> None:
+        self._app, self._name = app, name
+        self._page_url: str | None = None
+
+    def naming(self, page: ServePage | None) -> ServePage | None:
+        """Return `page`, which now tells the banner its address. With port 0, that is only known once it listens."""
+        if page is None:
+            return None
+
+        @asynccontextmanager
+        async def serve(settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> AsyncIterator[Address]:
+            async with page(settings, client, monitor) as bound:
+                self._page_url = f"http://{bound}/"
+                yield bound
+
+        return serve
+
+    def show(self, settings: ConsumeSettings) -> None:
+        """Log the event. As in Celery, a terminal gets its lines whatever the log's level is."""
+        app = self._app
+        tasks, processes = len(app.served_tasks()), registry_of(app).processes
+        queues = ", ".join(sorted(app.queues or app.queue_names))
+        database = str(settings.dsn)  # without the password
+        counts = {"tasks": tasks, "concurrency": app.concurrency, "processes": processes}
+        encrypted = _count_encrypted(app)
+        if not sys.stderr.isatty():
+            _log.info(
+                "working",
+                **counts,
+                name=self._name,
+                queues=queues,
+                database=database,
+                page=self._page_url,
+                encrypted=encrypted,
+            )
+            return
+        _log.info("working", **counts, encrypted=encrypted)
+        lines = {
+            "worker": self._name,
+            "queues": queues,
+            "tasks": f"{tasks}, of which {encrypted} encrypted",
+            "slots": f"{app.concurrency}, in {'child processes' if processes else 'threads'}",
+            "database": f"{database}, with {'an embedded' if settings.embedded else 'a separate'} Orbit",
+            "page": self._page_url,
+        }
+        say("\n".join(f"    {label:<10}{escaped(text)}" for label, text in lines.items() if text))
+
+
+def _count_encrypted(app: App) -> int:
+    """Count the served tasks that are encrypted by their option or by the setting for all tasks."""
+    options: dict[str, object] = {task.name: task._encrypted for task in app.tasks}  # noqa: SLF001 - hidden from users only
+    for extension in EXTENSIONS:
+        options.update(extension.encryption_options(app))
+    try:
+        by_default = encrypts_all()
+    except InvalidConfiguration:  # the start has warned of it
+        by_default = False
+    served = [options.get(name) for name in app.served_tasks()]
+    return sum(option if isinstance(option, bool) else by_default for option in served)

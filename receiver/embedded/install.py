@@ -15,9 +15,8 @@ from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
 from receiver.records.access import if_migrated, sql
 from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
-from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES
+from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES, embedded_queue, note_embedded
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
-from receiver.setup import mode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -52,7 +51,7 @@ def recorded_queue(variables: Mapping[str, str]) -> str | None:
 
     async def read() -> str | None:
         async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return await if_migrated(lane.read(mode.embedded_queue, budget_s=CALL_S))
+            return await if_migrated(lane.read(embedded_queue, budget_s=CALL_S))
 
     return loop.run(read())
 
@@ -87,22 +86,22 @@ def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
 
 def leave(variables: Mapping[str, str]) -> None:
     """Record that the database has no embedded Orbit. Its tables stay."""
-    _commit(variables, partial(mode.record, queue_id=None))
+    _commit(variables, partial(note_embedded, queue_id=None))
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
-    if await transaction.fetch(RECEIVED_QUEUES) and await mode.embedded_queue(transaction) is None:
+    if await transaction.fetch(RECEIVED_QUEUES) and await embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
 
 
 async def _take_over(transaction: Transaction, queue_id: str) -> None:
-    if await mode.embedded_queue(transaction) == queue_id:
+    if await embedded_queue(transaction) == queue_id:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
     # A relay only sends a task that names no queue if no other queue has a receiver in its database.
     await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
-    await mode.record(transaction, queue_id)
+    await note_embedded(transaction, queue_id)
 
 
 def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:

@@ -6,39 +6,40 @@ import asyncio
 from contextlib import suppress
 from datetime import timedelta
 from http.client import HTTPException
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
 
 from orbit.mysql.errors import DatabaseError
+from orbit.mysql.pool import LanePool
 from orbit.page.problem import Problem
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from receiver.explanations import sentence
+from receiver.flows.reading import Flows, Overview
 from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
+from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
-from receiver.observe.signs import read_signs
-from receiver.observe.stalls.cancelled import Cancelled, cancelled_chords
 from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
-from receiver.observe.stalls.internal import failing_internal_tasks
+from receiver.observe.stalls.internal import Cancelled, cancelled_chords, failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
 from receiver.quarantine.rows import Quarantine
-from receiver.records.outbox.rows import Outbox
+from receiver.records.beat.lease import Lease
+from receiver.records.fence import is_paused
+from receiver.records.outbox.rows import Outbox, Summary
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.restore.lost_tasks import LatestLost, latest_lost
+from receiver.settings import ConsumeSettings
 from receiver.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
-    from orbit.mysql.pool import LanePool
-    from receiver.flows.reading import Overview
     from receiver.observe.backlog import Backlog
     from receiver.observe.stalls.internal import Failing
-    from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 5.0
 COMPARE_S: Final = 60.0
@@ -75,6 +76,27 @@ class Survey(NamedTuple):
             for source, _, why in (one.partition(": ") for one in self.silent)
         ]
         return [*self.problems, *unanswered, *([NO_QUARANTINE] if self.fields.get("quarantined", 0) is None else [])]
+
+
+class Signs(TypedDict):
+    """The signs of trouble in the receiver's tables. These are keyword arguments of `problems`."""
+
+    mistakes: list[Recorded]
+    paused: bool
+    outbox: Summary | None
+    flows: Overview | None
+    beat: Lease | None
+
+
+async def read_signs(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Signs:
+    """Read the signs. Raises NotCommitted. Safe to cancel."""
+    return Signs(
+        mistakes=await recorded(lanes, settings),
+        paused=bool(await is_paused(lanes, settings.scope)),
+        outbox=await Outbox(lanes, settings.credentials.queue_id, budget_s=budget_s).summary(),
+        flows=await Flows(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
+        beat=await BeatRows(lanes, settings.scope, budget_s=budget_s).lease(),
+    )
 
 
 async def survey(

@@ -37,6 +37,9 @@ TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
 """The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
 a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
 _REMOVED_UNTIL: Final = "removed_until"
+_WHOLE_DATABASE: Final = {"consumer_name": OWNER, "queue_id": ""}
+_EMBEDDED_QUEUE: Final = "embedded_queue_id"
+"""It records that the database has an embedded Orbit, because two Orbits must not take tasks from one outbox."""
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -138,6 +141,16 @@ async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name
     before = await setdefault(transaction, scope, name, format_time(until))
     if not before or parse_time(before, name) < until:
         await write(transaction, scope, name, format_time(until))
+
+
+async def embedded_queue(transaction: Transaction) -> str | None:
+    """Return the id of the embedded Orbit's queue, or None if the database has none."""
+    return await read(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE) or None
+
+
+async def note_embedded(transaction: Transaction, queue_id: str | None) -> None:
+    """Record the embedded Orbit's queue, or that there is none."""
+    await write(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE, queue_id or "")
 
 
 async def usable(lane: Lane | LanePool) -> str | None:

@@ -8,9 +8,7 @@ lost_tasks  finds submitted tasks that Orbit has lost, because its own database 
 watch       repeats these checks while a receiver runs
 recovery    what that receiver does before a check, and after a loss
 replay      reads events from Orbit, and stores those that are missing
-handler     calls the handler for a replay
 derived     compares the tasks that the handler has derived in a replay with those in Orbit
-chords      gives up a chord that a replay has sent under another id
 excused     which events need not be stored
 deliveries  reads deliveries and their events from Orbit
 """

@@ -1,11 +1,18 @@
 """Compare the tasks that a replay has derived with those in Orbit. `receiver.records.outbox.replayed` says why.
 
 A row whose key Orbit has becomes `submitted`, and nothing is sent. Any other waits for a person.
+
+A chord that a replay has sent under another id is given up. Celery draws the id of a chord's group anew in each call.
+The members' keys are the same, so they are not sent again, and they report to the first id. The new join would wait for
+ever. Nothing is lost in silence by closing it: the first chord has either sent its callback, or `status` names it as
+lost once a member has ended.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -14,19 +21,22 @@ import msgspec
 from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.encryption.cipher import Damaged, KeyMissing
+from receiver.encryption.messages import with_plain_texts
 from receiver.outbox.keys import same_arguments
 from receiver.outbox.request import task_in
 from receiver.records.access import Rows, if_migrated
+from receiver.records.joins import changes
+from receiver.records.joins.states import OPEN, join_id_of
 from receiver.records.outbox import changed, claims
 from receiver.records.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.records.outbox.transitions import CHOOSE_QUEUE, LEAVE_TO_OPERATOR, MARK_SUBMITTED
+from receiver.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
 from receiver.records.state import CALL_S
-from receiver.restore import chords
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
@@ -35,6 +45,11 @@ if TYPE_CHECKING:
 AT_ONCE: Final = 50
 """So many tasks are compared at a time. Each has its two payloads in memory."""
 PATIENCE_S: Final = 30.0
+
+SUPERSEDED: Final = "a replay has sent this chord again, but its members belong to the first one"
+
+_GROUP: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
+"""A member names its group in a header. An earlier step of a member names it in its body, which is JSON in a string."""
 
 
 class Compared(NamedTuple):
@@ -71,11 +86,9 @@ async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Se
     unknown = [key for key in keys if key not in known]
     requests = await Rows(lanes, {}, CALL_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
     others = [key for key, request in requests if _differs(request, known[key])]
-    if groups := {
-        one for key, request in requests for one in chords.groups_only_in(request, bytes(known[key].payload))
-    }:
+    if groups := {one for key, request in requests for one in groups_only_in(request, bytes(known[key].payload))}:
         # First, because the rows are not compared again once they are recorded.
-        await if_migrated(lanes.run_again(partial(chords.give_up, groups), budget_s=CALL_S))
+        await if_migrated(lanes.run_again(partial(give_up, groups), budget_s=CALL_S))
 
     async def record(transaction: Transaction) -> None:
         if unknown:
@@ -117,3 +130,21 @@ def _differs(request: bytes, first: Task) -> bool:
         return not same_arguments(task_in(request, first.queue_id), first)
     except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
         return True
+
+
+def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
+    """Return the groups that a replayed message names, but the one in Orbit does not. No I/O.
+
+    Without the keys of both, only what is readable is compared.
+    """
+    with suppress(KeyMissing, Damaged):
+        replayed, first = with_plain_texts(replayed), with_plain_texts(first)
+    return {group.decode() for group in _GROUP.findall(replayed) if group not in first}
+
+
+async def give_up(groups: Collection[str], tx: Transaction) -> None:
+    """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
+    for join in await changes.lock(tx, [join_id_of(one) for one in groups]):
+        row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
+        if join.state in OPEN and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:
+            await changes.close(tx, join)

@@ -15,7 +15,7 @@ from collections import defaultdict, deque
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from itertools import zip_longest
+from itertools import groupby, zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -31,6 +31,8 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.handler.call import Handler
+from receiver.handler.origin import REPLAYED_TASK
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
@@ -41,15 +43,17 @@ from receiver.records.state import usable
 from receiver.restore.deliveries import in_state
 from receiver.restore.derived import compare_derived
 from receiver.restore.excused import read_excuses
-from receiver.restore.handler import ReplayHandler
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
     from datetime import datetime
 
+    from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
+    from receiver.handler.mistakes import Mistakes
+    from receiver.handler.transaction import CallScope, OnResult
     from receiver.settings import ConsumeSettings
     from receiver.setup.admission import Admission
 
@@ -92,6 +96,43 @@ class Replayed:
 
 class ReplayRefused(Exception):
     """A replay cannot go on. The message says why."""
+
+
+class ReplayHandler(Handler):
+    """Calls the handler in the order of the events that were last passed to `expect`, and knows which it has had."""
+
+    def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
+        super().__init__(handler, mistakes, reader)
+        self._places: dict[str, int] = {}
+        self._acknowledged: Collection[str] = ()
+
+    def expect(self, events: Sequence[Event], acknowledged: Collection[str]) -> None:
+        """Take the next events, in the order of their calls, and the ids of those that were acknowledged."""
+        self._acknowledged = acknowledged
+        self._places = {event.event_id: place for place, event in enumerate(events)}
+
+    def split(self, events: Sequence[Event]) -> list[list[Event]]:
+        """Put a transaction's events back in order, because the store has sorted them by their keys.
+
+        A batch function only gets events together that follow each other, so that none overtakes another function's.
+        """
+        calls = []
+        for _, run in groupby(sorted(events, key=lambda one: self._places[one.event_id]), self.function_for):
+            calls += super().split(list(run))
+        return calls
+
+    def _is_replay_of(self, events: Sequence[Event]) -> bool:
+        return any(event.event_id in self._acknowledged for event in events)
+
+    async def invoke(
+        self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
+    ) -> None:
+        """Call the function. If it has had this result before, the tasks that it derives are set aside."""
+        token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
+        try:
+            await super().invoke(transaction, events, waiting, undoable=undoable)
+        finally:
+            REPLAYED_TASK.reset(token)
 
 
 @asynccontextmanager

@@ -22,7 +22,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.records import state
 from receiver.records.access import again, if_migrated
-from receiver.setup import mode, names
+from receiver.setup import names
 from receiver.setup.startup import MIGRATE
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def identify(transaction: Transaction, settings: Settings) -> Database:
         return Database(location, unusable=unusable)
     database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
     handler = await state.read(transaction, settings.scope, HANDLER) == "true"
-    return Database(location, database_id, handler, embedded=await mode.embedded_queue(transaction) is not None)
+    return Database(location, database_id, handler, embedded=await state.embedded_queue(transaction) is not None)
 
 
 async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:

@@ -13,9 +13,8 @@ from receiver.django.installed import EMBEDDED_APP, is_embedded
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for
 from receiver.handler.call import VARIABLE
 from receiver.records.access import if_migrated
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_S, embedded_queue
 from receiver.settings import URL_VARIABLE, WRONG, load_consume, load_dsn
-from receiver.setup.mode import embedded_queue
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:

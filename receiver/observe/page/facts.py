@@ -14,8 +14,8 @@ from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
 from receiver.flows.reading import Flows
 from receiver.observe.backlog import Backlog, read_backlog
-from receiver.observe.reviews import count_reviews
-from receiver.observe.signs import Signs, read_signs
+from receiver.observe.survey import Signs, read_signs
+from receiver.observe.waiting import count_reviews
 from receiver.quarantine.rows import Quarantine
 from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge

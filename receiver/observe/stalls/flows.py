@@ -20,8 +20,7 @@ from orbit.sdk.task_ids import has_orbit_form
 from receiver.explanations import sentence
 from receiver.flows.reading import Flow, Flows
 from receiver.observe.stalls.internal import search_pages
-from receiver.observe.stalls.live import LiveTasks, TooMany
-from receiver.observe.stalls.messages import messages_of
+from receiver.observe.stalls.live import LiveTasks, TooMany, messages_of
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
 from receiver.records.joins.states import CHORD, Join, State

@@ -1,6 +1,9 @@
-"""Find the failing tasks that we run for Celery, such as the one that sends a chord's callback.
+"""Find the failing and the cancelled tasks that we run for Celery, such as the one that sends a chord's callback.
 
 The lists leave these tasks out until they have used up their attempts, which takes a long time.
+
+`orbit task cancel --all` can hit such a task unnoticed, and its chord's callback is then never sent. That search starts
+in Orbit, because no index tells the few released joins of chords from the many of `after`.
 """
 
 from __future__ import annotations
@@ -15,11 +18,17 @@ from orbit.protocol.http.search import FOUND_MAX, SearchTasks
 from orbit.protocol.http.tasks import OVER, TaskState
 from orbit.sdk import HTTPError
 from orbit.sdk.dashboard import search_tasks
-from receiver.records.outbox.rows import MOST, NAMED
+from receiver.records.access import Rows
+from receiver.records.joins import lookups
+from receiver.records.joins.states import Join, State, join_id_of
+from receiver.records.outbox import blocked
+from receiver.records.outbox.rows import CALL_S, MOST, NAMED
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
     from orbit.protocol.http.history import AttemptRecord
     from orbit.protocol.http.search import FoundTask
     from orbit.sdk import OrbitClient
@@ -37,6 +46,13 @@ class Failing(NamedTuple):
         return self.run.task.state in OVER
 
 
+class Cancelled(NamedTuple):
+    """A chord, and its cancelled task."""
+
+    join: Join
+    run: FoundTask
+
+
 async def failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[Failing]:
     """Return the newest that keep failing, and that have failed for good. Raises OrbitError. Safe to cancel."""
     unfinished = await internal_tasks(client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING])
@@ -48,6 +64,20 @@ async def failing_internal_tasks(client: OrbitClient, subscription_id: str) -> l
             failing.append(Failing(run, cause))
     ended = await internal_tasks(client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=NAMED)
     return [*failing, *(Failing(run, run.task.cause or "unknown") for run in ended)]
+
+
+async def cancelled_chords(client: OrbitClient, lanes: Lane | LanePool, subscription_id: str) -> list[Cancelled]:
+    """Return the chords that nobody has retried or dismissed. Raises OrbitError and NotCommitted. Safe to cancel."""
+    found = await internal_tasks(client, subscription_id, [TaskState.CANCELLED])
+    runs = {run.task.key: run for run in found if run.task.key}
+    rows = Rows(lanes, {}, CALL_S)
+    chords = [row for row in await blocked.announced(rows, list(runs)) if row.is_chord]
+    ids, large = [join_id_of(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
+    return [
+        Cancelled(join, runs[join.key])
+        for join in await lookups.of_rows(rows, ids, large, State.RELEASED)
+        if join.state == State.RELEASED and join.key and join.key in runs
+    ]
 
 
 async def internal_tasks(

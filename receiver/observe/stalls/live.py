@@ -1,25 +1,34 @@
-"""List the keys of Celery's live tasks, while workers go on.
+"""List the keys of Celery's live tasks while workers go on, and read their messages.
 
 A task moves from the outbox to Orbit, and from there to a delivery. The transaction that stores its result writes its
 successors to the outbox. No snapshot covers all these places, so they are read in the direction in which tasks move.
 The outbox comes last, together with every row that has left it since the search began. So a task that was live at the
 start is listed, or one of its successors is, or it has ended without any.
+
+A message tells which chords its task leads to; `receiver.repair.prune.chords` says why.
 """
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
+from orbit.sdk import InvalidConfiguration
+from receiver.encryption.messages import decrypted
 from receiver.observe.find import Told
-from receiver.records.outbox.blocked import LIVE_KEYS
+from receiver.records.access import LONG_AGO
+from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
+from receiver.records.outbox.pruning import sizes
+from receiver.records.results.rows import stored_id
+from receiver.repair.prune.chords import Searched, message_in, searched
+from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+    from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 
     from orbit.sdk import OrbitClient
     from receiver.records.access import Rows
@@ -99,3 +108,27 @@ class LiveTasks:
         rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._most + 1)
         for start in range(0, len(rows), _PAGE):
             yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE]))
+
+
+async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, Searched]]:
+    """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
+    missing = set(keys)
+    for batch in batches((await sizes(rows, keys)).items()):
+        for key, _, request in await rows.fetch(REQUESTS, keys=batch):
+            missing.discard(key)
+            if (message := await message_in(rows, request, _decoded)) is not None:
+                yield key, message
+    for key in missing:  # a separate Orbit keeps its tasks when a restore removes their rows
+        yield key, Searched(b"", is_whole=False, sent_at=LONG_AGO)
+
+
+def _decoded(stored: Mapping[str, Any]) -> Searched:
+    try:
+        text, is_whole, sent_at = searched(decrypted(stored))
+    except InvalidConfiguration:  # a web process need not have the keys
+        text, is_whole, sent_at = searched(stored)._replace(is_whole="no_steps" in stored)
+    if group := stored["headers"].get("group"):
+        text += stored_id(group).encode()
+    # Such a task carries the messages of other tasks, which can be encrypted or stored elsewhere.
+    is_carrier = stored.get("end", {}).get("state") == "CARRIED"
+    return Searched(text, is_whole and not is_carrier, sent_at)

@@ -19,9 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.protocol.http.search import FoundTask
-    from receiver.observe.stalls.cancelled import Cancelled
     from receiver.observe.stalls.flows import Stalled, Stalls
-    from receiver.observe.stalls.internal import Failing
+    from receiver.observe.stalls.internal import Cancelled, Failing
 
 _SECTION: Final = "Stalled flows"
 

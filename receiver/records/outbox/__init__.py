@@ -13,7 +13,7 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
 | blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
-| blocked              | discarded   | DISCARD_SUPERSEDED | restore.chords.give_up   | a replay has doubled a chord  |
+| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived.give_up  | a replay has doubled a chord  |
 | waiting (5)          | submitted   | MARK_SUBMITTED     | the relay: claims.settle | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |

@@ -1,4 +1,4 @@
-"""Compare the inbox with the platform: find what either side has lost."""
+"""Compare the inbox and the outbox with the platform: find what either side has lost."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Final
 from orbit.sdk import DeliveryState
 from receiver.repair.verify.rules import Fault, Problem
 from receiver.restore.deliveries import delivery_pages, frozen
+from receiver.restore.lost_tasks import MayNotAsk, lost_tasks
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.sdk import Event, OrbitClient
+    from receiver.records.outbox.rows import Outbox
     from receiver.repair.verify.reading import Reader
     from receiver.repair.verify.rules import Scope, View
     from receiver.restore.loss import LossCheck
@@ -27,6 +29,8 @@ _DETAILS: Final = {
 LEASED deliveries by itself, and DISCARDED ones are not wanted."""
 
 _ID: Final = re.compile("[0-9a-f]{32}")
+
+_LOST: Final = "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
 
 
 async def compare(
@@ -61,6 +65,17 @@ async def compare(
     if kept is not None:
         async for found in _views(client, subscription_id, reader, scope):
             yield found
+
+
+async def compare_outbox(
+    client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]]
+) -> AsyncIterator[list[Fault]]:
+    """Yield a fault for each lost task, page by page. Raises OrbitError and NotCommitted. Safe to cancel."""
+    try:
+        async for page in lost_tasks(client, outbox, removed_until):
+            yield [Fault(Problem.TASK_LOST, _LOST, one.task_id, key=one.key) for one in page]
+    except MayNotAsk as error:
+        yield [Fault(Problem.NOT_COMPARED, str(error))]
 
 
 async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope) -> AsyncIterator[list[Fault]]:

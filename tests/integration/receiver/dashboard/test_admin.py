@@ -142,7 +142,7 @@ LOAD_BEGINS = f"""
 import asyncio
 from django.db import connection
 from receiver.django.dashboard.connections import connect
-from receiver.setup.mode import embedded_queue
+from receiver.records.state import embedded_queue
 
 def move(old, new):
     connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")

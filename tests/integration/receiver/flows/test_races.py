@@ -17,7 +17,7 @@ from receiver.handler.mistakes import Mistakes
 from receiver.outbox.request import row_of
 from receiver.outbox.revoked import Lookup, Revoked
 from receiver.records.revocations.rows import target
-from receiver.restore.handler import ReplayHandler
+from receiver.restore.replay import ReplayHandler
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.joins import HELD, RELEASED, WAITS, flows, step, task  # noqa: F401

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
-from receiver.commands.retention import doubt_about_retention
+from receiver.commands.ignored import doubt_about_retention
 from receiver.settings import load_consume, wrong
 
 VARIABLES = {
