@@ -8,8 +8,7 @@ extension     how Celery and `django.tasks` add their tasks
 options       a task's defaults and its schedule
 queues        the names by which a process chooses its tasks
 retries       the exceptions of `retry_on`
-signatures    what a task's functions take and return
-results       warns of a result that would arrive changed
+signatures    what a task's functions take and return, and whether a value would arrive changed
 gate          keeps a revoked task from running
 misspelt      finds the settings and task options that have no effect
 tables        checks the tables of a feature

@@ -6,6 +6,7 @@ import dataclasses
 import inspect
 import re
 import typing
+import warnings
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache, wraps
@@ -16,18 +17,19 @@ import msgspec
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
+from orbit.protocol.result import RESULT_BYTES_MAX
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import EXPLICIT_NONE, register
 from orbit.sdk.submission import check_size
 from orbit.sdk.usercode.changes import first_change
 from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
-from orbit.sdk.usercode.functions import called
-from orbit.sdk.usercode.results import Unfit, payload_of
+from orbit.sdk.usercode.functions import called, is_awaitable, was_awaited
+from orbit.sdk.usercode.results import Unfit, payload_of, size_of
 from receiver.handler.guard import Advice
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from orbit.protocol.events.event import Event
     from orbit.sdk.runner.handlers import RegisteredHandler
@@ -142,6 +144,45 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     # Results are read `exact`. Where a type says nothing, a float then arrives as a Decimal, which is no change and
     # slow to compare. It only matters where a type names Decimal, because a union may then choose another class.
     return [Decoder(one, exact=Decimal in classes_in(one, inside_models=True)) for one in declared or [Any]]
+
+
+def checking_result(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
+    """Return a handler that calls `check_result` for what it returns, because only the worker has the value itself."""
+
+    def checked(value: object) -> object:
+        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        if not is_awaitable(value):
+            check_result(handler.capability.handler, value, readers)
+        elif not was_awaited(value):
+            return finish(value)
+        return value
+
+    async def finish(rest: Awaitable[object]) -> object:
+        return checked(await rest)
+
+    return dataclasses.replace(handler, function=lambda *arguments: checked(handler.function(*arguments)))
+
+
+def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> None:
+    """Warn if one of the readers would get another value. The task's work is done, so this raises no Exception."""
+    try:
+        if change := _change_of(value, readers):
+            warn(f"result of {name} would arrive changed: {change}")
+    except RuntimeWarning as warning:  # a filter has made it an error
+        warnings.showwarning(warning, RuntimeWarning, __file__, 0)
+
+
+def _change_of(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
+    # The runner reports a value that is too large or has no JSON, and a reader one that does not fit its type.
+    if value is None or size_of(value) > RESULT_BYTES_MAX:
+        return None
+    with suppress(Exception):
+        text = payload_of(value)
+        for reader in readers():
+            # The warning goes to the worker's log, and keys can be data.
+            if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):
+                return change
+    return None
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:

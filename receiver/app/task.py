@@ -13,9 +13,16 @@ from orbit.sdk.usercode.standins import plain
 from receiver.app import encrypted, exactly_once
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
 from receiver.app.queues import queue_name_of
-from receiver.app.results import checking_result
 from receiver.app.retries import classes_of, retrying
-from receiver.app.signatures import check_payload, handler_of, marking_none, result_decoder, result_readers, with_result
+from receiver.app.signatures import (
+    check_payload,
+    checking_result,
+    handler_of,
+    marking_none,
+    result_decoder,
+    result_readers,
+    with_result,
+)
 from receiver.encryption.keys import configured_keys, is_wanted
 from receiver.flows.end import without_end
 from receiver.handler.router import STATES

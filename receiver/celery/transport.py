@@ -15,8 +15,8 @@ from receiver.celery.apps import sender_of
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
-from receiver.celery.sending import in_tests, outages, writing
-from receiver.celery.sending.refused import NotOffered
+from receiver.celery.sending import outages, writing
+from receiver.celery.sending.refused import Features, NotOffered
 
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
@@ -137,7 +137,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     Channel = Channel
     driver_type = driver_name = "orbit"
-    implements = in_tests.Features(virtual.Transport.implements)
+    implements = Features(virtual.Transport.implements)
     default_connection_params: Final[dict[str, object]] = {}  # or kombu would warn of a missing host
     polling_interval = 0.05
     """The seconds between two looks for replies."""

@@ -7,21 +7,22 @@ import selectors
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack
+import threading
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 import msgspec
 
-from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
+from orbit.protocol.embedded import MODULE, Answer, CurrentDSN, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
 from receiver.config.logins import has_backend, load_dsn
-from receiver.embedded.login import answer_logins
 from receiver.encryption.keys import KEYS_VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from orbit.mysql.dsn import DSN
     from orbit.protocol.embedded import Request
 
 _STOP_S: Final = 3.0
@@ -81,7 +82,7 @@ class Child:
                 answering, asking = _pair()
                 descriptors.append(passed_on.enter_context(asking).fileno())
                 request = msgspec.structs.replace(request, logins=asking.fileno())
-                answer_logins(answering, dsn)
+                _answer_logins(answering, dsn)
             self._link.sendall(msgspec.json.encode(request) + b"\n")
             self._process = subprocess.Popen(  # noqa: S603 - our own program
                 # With -P, a folder of the project, such as its alembic/, hides no library.
@@ -124,3 +125,18 @@ class Child:
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
+
+
+def _answer_logins(link: socket.socket, dsn: DSN) -> None:
+    """Tell the child how to log in to MySQL, each time that it asks, because it has no Django to ask.
+
+    A thread answers, and closes the link when the child has ended.
+    """
+    link.setblocking(True)
+    threading.Thread(target=_answer, args=[link, dsn], name="receiver-node-logins", daemon=True).start()
+
+
+def _answer(link: socket.socket, dsn: DSN) -> None:
+    with suppress(OSError), link:
+        while link.recv(1):
+            link.sendall(msgspec.json.encode(CurrentDSN(dsn.now().render())) + b"\n")

@@ -12,7 +12,6 @@ schedulers      which of Celery's schedulers can take turns, and the class that 
 committing      makes a scheduler commit each run
 in_table        keeps the state of Celery's default scheduler in `receiver_beat`
 in_django       lets django-celery-beat keep its state in its own table
-held            finds the rows of that table that another transaction has locked
 connections     the child's transactions
 separate        lets a separate `celery beat` warn of a worker that is in charge
 """

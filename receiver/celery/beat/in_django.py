@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from celery.schedules import schedstate
 from celery.utils.time import maybe_make_aware
 from django.db import connections, router, transaction
 from django.db.backends.signals import connection_created
 from django.db.models.signals import post_save
 from kombu.utils import json
 
-from receiver.celery.beat.committing import Committing
+from receiver.celery.beat.committing import AGAIN_S, Committing
 from receiver.celery.beat.connections import SET_SILENCE
-from receiver.celery.beat.held import PatientEntry, is_held
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.records.beat import entries
@@ -53,6 +53,33 @@ class _DjangoWriter:
 
     def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
         outbox.insert(row, self._connection, before)
+
+
+def is_held(row: Any) -> bool:
+    """Whether another transaction has locked the one row of a QuerySet. Waiting for it would stop every entry.
+
+    A lock that is taken just after this look still blocks the scheduler, until its turn ends. The next turn sees it.
+    """
+    with transaction.atomic(row.db):
+        return not row.select_for_update(skip_locked=True).exists() and bool(row.exists())
+
+
+class PatientEntry:
+    """Comes before `ModelEntry` among the bases. That disables a finished entry while it is asked whether it is due."""
+
+    can_save: ClassVar[Any]
+    """Returns whether the entry with a name can be saved without waiting."""
+    model: Any
+    _default_now: Any
+
+    def is_due(self) -> Any:
+        """Put the disabling off while it would have to wait."""
+        model = self.model
+        has_expired = model.expires is not None and self._default_now() >= model.expires
+        is_finished = has_expired or (model.one_off and model.total_run_count > 0)
+        if model.enabled and is_finished and not self.can_save(model.name):
+            return schedstate(is_due=False, next=AGAIN_S)
+        return super().is_due()  # type: ignore[misc]  # - the other base has it
 
 
 class InDjango(Committing):

@@ -9,6 +9,5 @@ transactional   the option with which a task commits at once
 outages         lets a running task and beat wait for MySQL
 uncommitted     warns of a task that `joining` has lost
 misspelt        finds the options that were meant for us, but are misspelt
-in_tests        tells a project whose tests expect a broker in memory what to set
-refused         what only a broker or Celery's own worker can do
+refused         what only a broker or Celery's own worker can do, and what to use instead, also in tests
 """

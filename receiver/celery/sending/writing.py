@@ -16,7 +16,7 @@ from kombu.exceptions import OperationalError
 from receiver.celery.messages import encrypted, large
 from receiver.celery.messages.conversion import submission
 from receiver.celery.messages.steps import is_successor
-from receiver.celery.sending import alone, collecting, in_tests, misspelt, outages
+from receiver.celery.sending import alone, collecting, misspelt, outages, refused
 from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import is_configured
 from receiver.handler.current import CURRENT
@@ -89,7 +89,7 @@ def publish(celery: Any, message: Message) -> None:
     headers = message["headers"]
     misspelt.warn_of_call(headers["task"], message["properties"])
     joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
-    with in_tests.advising(celery):
+    with refused.advising(celery):
         if (collector := collector_for(headers, joins=joins)) is not None:
             task = submission(celery, message)
             collector.add(task, rows_of(task), headers)

@@ -7,6 +7,5 @@ rates       the turns of tasks with a rate limit
 bootsteps   runs the application's own steps of that worker and of its consumer
 children    makes a child process look like one of Celery's pool
 printing    gives what a task prints to the log
-preflight   checks the other workers before a worker with our result backend starts
-versions    the warning of a Celery that is newer than the tested ones
+preflight   checks Celery's version and the other workers before a worker starts
 """

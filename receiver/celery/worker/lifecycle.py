@@ -41,7 +41,6 @@ from receiver.celery.sending import transactional
 from receiver.celery.tracer.run import Run, seconds
 from receiver.celery.worker import bootsteps, children, preflight, printing
 from receiver.celery.worker.tasks import tasks_of
-from receiver.celery.worker.versions import warn_if_untested
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -64,7 +63,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     waits_for_tasks = True
 
     def __init__(self, app: App, options: WorkOptions) -> None:
-        warn_if_untested()
+        preflight.warn_if_untested()
         self._app = app
         celery = app.celery
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:

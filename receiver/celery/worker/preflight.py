@@ -1,10 +1,11 @@
-"""What a worker with our result backend checks before it takes a task: its tables, and the workers beside it."""
+"""What a worker checks at its start: Celery's version, and with our result backend its tables and the other workers."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any, Final
 
+import celery as celery_package
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.exceptions import class_name
@@ -16,8 +17,19 @@ from receiver.records.schema import receiver_joins, receiver_members, receiver_o
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
 _NAMED: Final = 10
+NEWEST_TESTED: Final = (5, 7)
+"""The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names
+of Celery and kombu, which can change with each new series."""
 
 _log: Final = get_logger(__name__)
+
+
+def warn_if_untested() -> None:
+    """Log a warning for a newer series. A patch release of a tested series gets none."""
+    if celery_package.VERSION[:2] > NEWEST_TESTED:
+        tested = ".".join(map(str, NEWEST_TESTED))
+        todo = f"upgrade result-inbox, or install 'celery=={tested}.*'"
+        _log.warning("untested version of Celery", version=celery_package.__version__, newest_tested=tested, todo=todo)
 
 
 async def check_peers(celery: Any) -> None:

@@ -4,7 +4,7 @@ from asyncio import to_thread
 
 import pytest
 
-from receiver.celery.worker.versions import NEWEST_TESTED
+from receiver.celery.worker.preflight import NEWEST_TESTED
 from tests.integration.receiver.celery.test_work import ends, variables, working  # noqa: F401 - a fixture
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
