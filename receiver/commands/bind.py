@@ -6,11 +6,9 @@ from typing import TYPE_CHECKING
 
 from msgspec import UNSET
 
-from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import OrbitClient
-from receiver.commands.run import say, with_settings
+from receiver.commands.run import connected, say, with_settings
 from receiver.consume.run import find_subscription
 from receiver.settings import load_consume
 from receiver.setup.binding import OLDER_NODE, rebind
@@ -25,10 +23,7 @@ if TYPE_CHECKING:
 async def bind(settings: ConsumeSettings) -> None:
     """Bind the subscription, and say what has changed."""
     configure_logging("WARNING")
-    async with (
-        OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-bind") as lane,
-    ):
+    async with connected(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
         await check_at_start(lane)
         after = await rebind(client, lane, settings, subscription)

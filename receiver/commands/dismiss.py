@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import OrbitClient
 from orbit.terminal.lines import printable
-from receiver.commands.run import say, with_settings
+from receiver.commands.run import connected, say, with_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
@@ -28,10 +26,7 @@ if TYPE_CHECKING:
 async def dismiss(settings: ConsumeSettings) -> None:
     """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
     configure_logging("WARNING")
-    async with (
-        OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-dismiss") as lane,
-    ):
+    async with connected(settings, "receiver-dismiss") as (client, lane):
         gone = await Gone(client, lane, settings.scope, settings.subscription_id).dismiss()
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()

@@ -23,7 +23,7 @@ from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
 from receiver.commands.ignored import doubt_about_retention, ignored_with
 from receiver.commands.orbit import orbit_variables
-from receiver.commands.run import FAILURE, run
+from receiver.commands.run import FAILURE, connected, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.django.installed import is_embedded
@@ -290,10 +290,7 @@ async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) ->
     if settings.retention is None:
         return []
     try:
-        async with (
-            OrbitClient(settings.url, settings.credentials) as client,
-            Lane(settings.dsn, name="receiver-doctor") as lane,
-        ):
+        async with connected(settings, "receiver-doctor") as (client, lane):
             found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
     except expected() as error:
         return [Check(State.FAILED, "retention", sentence(error))]

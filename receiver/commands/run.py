@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
 from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger, importing_application
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.runtime.process.journal import as_error
-from orbit.sdk import InvalidConfiguration
+from orbit.sdk import InvalidConfiguration, OrbitClient
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import expected, sentence
 from receiver.commands.orbit import SERVICES, orbit_variables
@@ -26,10 +27,10 @@ from receiver.settings import DSN_VARIABLE, WRONG, load, load_consume
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
     from typing import Any
 
-    from receiver.settings import ConsumeSettings
+    from receiver.settings import ConsumeSettings, Settings
 
 FAILURE: Final = 1
 USAGE: Final = 2
@@ -133,6 +134,13 @@ def with_settings(
     """Make a command of an async function, which gets the settings before its options."""
     settings = read_located if read is load_consume else partial(read_settings, read)
     return lambda work: wraps(work)(lambda **options: run(work(settings(), **options)))
+
+
+@asynccontextmanager
+async def connected(settings: Settings, name: str) -> AsyncIterator[tuple[OrbitClient, Lane]]:
+    """Open a client for Orbit, and a lane with this name to the receiver's database."""
+    async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name=name) as lane:
+        yield client, lane
 
 
 def say(text: str) -> None:
