@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from receiver.records.access import Rows, sql
 from receiver.records.joins.states import AFTER, CHORD, COLUMNS, MISSING, PENDING, SUCCEEDED, Join, State
 from receiver.records.outbox.blocked import IS_CANCELLED, SEARCHED
+from receiver.records.outbox.states import RowState
 
 MEMBERS_NAMED: Final = 5
 """At most this many members of one flow are read."""
@@ -13,7 +14,7 @@ MEMBERS_NAMED: Final = 5
 _JOIN: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
 _ITS_ROW: Final = (
     "receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = 'blocked'"
+    f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{RowState.BLOCKED}'"
 )
 _BY_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
 _IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER)}) = '{AFTER}'"
@@ -84,7 +85,7 @@ OPEN_MEMBERS: Final = sql(
     " LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY) ON v.consumer_name IN ($names)"
     " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
     f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
-    " OR o.state IS NULL OR o.state IN ('refused', 'discarded') OR o.reason IS NOT NULL)"
+    f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
 )
 """The members that have not succeeded, except for those of which nothing at all is known."""
 AWAITED: Final = sql(
@@ -93,7 +94,8 @@ AWAITED: Final = sql(
     " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
     f" FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id AND m.run = j.run AND m.state = '{PENDING}'"
     " ORDER BY m.join_id, m.member_id LIMIT 1)"  # without join_id, MySQL would read and sort all members
-    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND o.state = 'submitted' AND o.reason IS NULL"
+    " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id"
+    f" AND o.state = '{RowState.SUBMITTED}' AND o.reason IS NULL"
     " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"
 )

@@ -9,6 +9,7 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | (no row), discarded  | blocked     | `inserts`          | a sender                 | with `after`, or a chord      |
 | (no row), discarded  | refused     | `inserts`          | a sender                 | a replay derives the task     |
 | (no row)             | waiting (2) | WRITE_STEPS        | flows.conclusion         | a result has next steps       |
+| (no row)             | blocked     | WRITE_STEPS        | flows.conclusion         | a result begins a chord       |
 | (no row)             | waiting     | SEND_COPY          | flows.joins.send_failure | a chord fails or is given up  |
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |

@@ -22,7 +22,7 @@ MOST: Final = 1000
 
 _NAME: Final = "changed_tasks"
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.outbox.changed")  # applications configure the logger `receiver.outbox`
 
 
 def warn(keys: Sequence[str]) -> None:
