@@ -27,10 +27,9 @@ from receiver.encryption.keys import configured_keys, is_wanted
 from receiver.flows.end import without_end
 from receiver.handler.router import STATES
 from receiver.handler.secrecy import has_decrypted
-from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import DJANGO_TASK, key_for
 from receiver.outbox.progress import result_of
-from receiver.outbox.request import revocation_of, row_of
+from receiver.outbox.request import by_payload, revocation_of, row_of
 from receiver.records.outbox.progress import parameters
 from receiver.records.revocations import rows as revocations
 

@@ -13,8 +13,7 @@ from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
-from receiver.records.outbox.errors import outbox_advice
-from receiver.records.outbox.inserts import insert_for, query_for_keys
+from receiver.records.outbox.inserts import insert_for, outbox_advice, query_for_keys
 from receiver.records.outbox.progress import parameters
 
 if TYPE_CHECKING:

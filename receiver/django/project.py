@@ -13,8 +13,7 @@ from receiver.app.definition import App
 from receiver.app.options import app_defaults
 from receiver.django import outbox
 from receiver.django.installed import DEFAULTS_SETTING, alias, receiver_name
-from receiver.outbox.insert import by_payload
-from receiver.outbox.request import QUEUE_VARIABLE, revocation_of
+from receiver.outbox.request import QUEUE_VARIABLE, by_payload, revocation_of
 from receiver.records.outbox.progress import query
 from receiver.records.revocations import rows as revocations
 

@@ -8,7 +8,6 @@ conclusion  writes that, and counts members, in the transaction that stores the 
 decision    no I/O: the counts of a join, and when it releases its task
 joins       the transaction that counts members
 checks      makes the join of a new row with `after`, and finds the members that have ended unseen
-discards    tells joins of a task whose result a person has discarded
 reading     for people: each task that waits, with its progress and what holds it
-repairs     a person's decisions: start a task now, give it up, or dismiss a lost chord
+repairs     a person's decisions: start a task now, give it or its result up, or dismiss a lost chord
 """

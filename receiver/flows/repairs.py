@@ -1,4 +1,4 @@
-"""A person's decisions about flows: start a task now, give it up, or dismiss a chord that is lost.
+"""A person's decisions about flows: start a task now, give it or its result up, or dismiss a chord that is lost.
 
 The functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is
 locked before its row.
@@ -7,22 +7,27 @@ locked before its row.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
-from receiver.flows import discards, joins
+from receiver.flows import joins
 from receiver.flows.reading import Flows
 from receiver.records.access import if_migrated
-from receiver.records.joins import changes
+from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import CHORD, Join, State
 from receiver.records.outbox import blocked, transitions
 from receiver.records.outbox.rows import CALL_S
+from receiver.records.outbox.successors import RESULT_DISCARDED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+
+
+_ROWS_MOST: Final = 1000
+"""So many of the tasks that wait for a key are checked at once. Any others are checked at their usual times."""
 
 
 async def start(lane: Lane | LanePool, join: Join) -> bool:
@@ -67,12 +72,24 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
     return await lane.run(discard_row, budget_s=CALL_S) if is_discarded is None else is_discarded
 
 
+async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queue_id: str) -> None:
+    """Note a discarded result in the outbox, where checks find it. It has no view, so joins would wait for ever."""
+    values = {"key": key, "task_id": task_id, "queue_id": queue_id, "reason": RESULT_DISCARDED}
+    await tx.execute(transitions.NOTE_RESULT_DISCARDED, values)
+
+
+async def hurry(tx: Transaction, *, key: str, queue_id: str) -> None:
+    """Have the tasks that wait for a key checked now."""
+    if keys := [waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _ROWS_MOST})]:
+        await tx.execute(transitions.CHECK_NOW, {"keys": keys, "queue_id": queue_id})
+
+
 async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) -> None:
     """Have a worker look at the tasks that wait for these keys, because no result tells them of a person's decision."""
 
     async def work(tx: Transaction) -> None:
         for key in keys:
-            await discards.hurry(tx, key=key, queue_id=queue_id)
+            await hurry(tx, key=key, queue_id=queue_id)
 
     if keys:
         await if_migrated(lane.run(work, budget_s=CALL_S))

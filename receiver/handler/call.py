@@ -46,7 +46,7 @@ from receiver.handler.secrecy import SECRECY, Secrecy, within
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outcome import HandlerFailed
-from receiver.records.outbox.errors import outbox_advice
+from receiver.records.outbox.inserts import outbox_advice
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

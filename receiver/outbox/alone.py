@@ -15,8 +15,7 @@ from orbit.runtime.settings import Environment
 from receiver.config.names import DSN_VARIABLE
 from receiver.outbox.activity import note_write
 from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
-from receiver.records.outbox.errors import outbox_advice
-from receiver.records.outbox.inserts import Write, insert_for
+from receiver.records.outbox.inserts import Write, insert_for, outbox_advice
 
 
 class DSNConnections(OwnConnections):

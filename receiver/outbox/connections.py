@@ -14,8 +14,7 @@ from queue import Empty, Full, LifoQueue
 from typing import Any, Final, TypeVar
 
 from receiver.outbox.outages import NoPrimary, is_waiting
-from receiver.records.outbox.errors import outbox_advice
-from receiver.records.outbox.inserts import Write
+from receiver.records.outbox.inserts import Write, outbox_advice
 
 T = TypeVar("T")
 

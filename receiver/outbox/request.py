@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
@@ -11,6 +12,7 @@ from typing import Any, Final, TypedDict, cast
 import msgspec
 
 from orbit import tracing
+from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.http import submission
 from orbit.protocol.http.convert import convert
@@ -24,9 +26,13 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
+from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.after import after_of, blocked
+from receiver.outbox.keys import DerivedKey
+from receiver.records.outbox.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
 from receiver.records.outbox.order import head_start_s
-from receiver.records.outbox.states import NO_QUEUE, without_keys
+from receiver.records.outbox.replayed import unchecked_reason
+from receiver.records.outbox.states import NO_QUEUE, RowState, without_keys
 from receiver.records.revocations.rows import target, values_of
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
@@ -61,6 +67,15 @@ class Options(TypedDict, total=False):
     retry_max_delay_s: float | timedelta | None
     delay_s: float | timedelta | None
     not_before: datetime | None
+
+
+class _Compared(msgspec.Struct):
+    payload: msgspec.Raw
+    handler_version: str = ""
+    labels: dict[str, str] | None = None
+
+
+_decode_compared: Final = msgspec.json.Decoder(_Compared).decode
 
 
 def row_of(
@@ -104,6 +119,30 @@ def row_of(
     if "timeout_s" not in options and (earlier := earlier_form(request)):
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
     return blocked(row, after) if (after := after_of(key, awaited, any_end)) else row
+
+
+def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
+    """Return the values of `row_of` for an app's task with this key; `records.outbox.inserts` compares them."""
+    if isinstance(key, DerivedKey):
+        if (source := REPLAYED_TASK.get()) is not None:
+            row = row | {"state": row.get("state", RowState.REFUSED.value), "reason": unchecked_reason(source)}
+        return row | _compared(b"", b"")  # every payload begins with nothing
+    length = 2 * row["request_bytes"]
+    request, after_hex = bytes.fromhex(row["request_hex"][:length]), row["request_hex"][length:]
+    task = _decode_compared(request)
+    if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
+        return row | {"digests_hex": digests.encode().hex()}
+    written = bytes(task.payload)
+    # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
+    ordered = strict.canonical(strict.parse(written, max_bytes=len(written)))
+    request = request.replace(BEFORE_PAYLOAD + written, BEFORE_PAYLOAD + ordered, 1)
+    stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
+    return row | stored | _compared(ordered + AFTER_PAYLOAD, written + AFTER_PAYLOAD)
+
+
+def _compared(ordered: bytes, written: bytes) -> dict[str, Any]:
+    values = len(ordered), hashlib.sha256(ordered).hexdigest(), hashlib.sha256(written).hexdigest()
+    return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))
 
 
 def revocation_of(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:

@@ -21,8 +21,7 @@ from receiver.outbox import after
 from receiver.outbox.activity import note_write
 from receiver.outbox.request import row_of
 from receiver.records.outbox.core import TaskInsert, core_insert, with_colons
-from receiver.records.outbox.errors import outbox_advice
-from receiver.records.outbox.inserts import query_for_keys
+from receiver.records.outbox.inserts import outbox_advice, query_for_keys
 from receiver.records.outbox.progress import query
 
 if TYPE_CHECKING:

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.app import exactly_once
-from receiver.outbox.insert import by_payload
-from receiver.outbox.request import row_of
+from receiver.outbox.request import by_payload, row_of
 from receiver.records.access import named
 from receiver.records.outbox.inserts import insert_for
 

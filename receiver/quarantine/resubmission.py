@@ -19,8 +19,7 @@ from receiver.app import exactly_once
 from receiver.app.encrypted import for_key, plain_payload
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.handler.guard import NotAllowed
-from receiver.outbox.insert import by_payload
-from receiver.outbox.request import row_of
+from receiver.outbox.request import by_payload, row_of
 from receiver.outbox.statement import statement_before, statement_of
 from receiver.records.outbox import successors
 from receiver.records.outbox.transitions import FOLLOW_TEXT

@@ -11,7 +11,7 @@ import msgspec
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.app import exactly_once
-from receiver.flows import discards
+from receiver.flows import repairs
 from receiver.inbox.outcome import Outcome
 from receiver.outbox.activity import note_write
 from receiver.quarantine.notice import named_insert, notice_of
@@ -204,9 +204,9 @@ class Quarantine:
     async def _end_member(self, key: str, task_id: str) -> None:
         """Each step has its own transaction, because the database or the account may lack its tables."""
         queue_id = self._scope["queue_id"]
-        mark = partial(discards.mark, key=key, task_id=task_id, queue_id=queue_id)
+        mark = partial(repairs.note_discarded_result, key=key, task_id=task_id, queue_id=queue_id)
         await if_migrated(self._lane.run(mark, budget_s=CALL_S))
-        await if_migrated(self._lane.run(partial(discards.hurry, key=key, queue_id=queue_id), budget_s=CALL_S))
+        await if_migrated(self._lane.run(partial(repairs.hurry, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
         """Discard an event, and write its `notice_of` in the same transaction."""

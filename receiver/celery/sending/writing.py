@@ -21,8 +21,7 @@ from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import is_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.origin import ORIGIN
-from receiver.outbox.insert import by_payload
-from receiver.outbox.request import row_of
+from receiver.outbox.request import by_payload, row_of
 from receiver.records.outbox.inserts import Write
 
 if TYPE_CHECKING:

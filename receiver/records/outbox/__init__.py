@@ -42,12 +42,11 @@ no lock while it asks Orbit, and locks the note of `changed` after its rows.
 
 states             the states, the meanings of `due_at`, and the two documents of `request`
 transitions        every statement that writes, apart from the INSERT of senders
-inserts, core      that INSERT, as text and for SQLAlchemy
-errors             what MySQL's errors mean for it
+inserts, core      that INSERT, as text and for SQLAlchemy, and what its errors mean
 order              the place of a new row in the relay's line, and how late a waiting row is
 claims             the relay's transactions
 rows, unsent       the rows for commands and pages, without and with their requests
-progress, counts   the queries of senders: how far a task has come, and how many wait
+progress           the queries of senders: how far a task has come, and how many wait
 replayed, changed  the tasks that a replay derives again, and those of them that had other arguments
 successors         which task a key stands for after an operator's repair
 blocked, pruning   the lookups of flows, and the deletion of finished rows

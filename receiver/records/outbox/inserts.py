@@ -44,6 +44,14 @@ _SAME_DIGEST: Final = (
     f" {_STORED}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
 )
 
+_NEEDED_FOR: Final = {
+    "receiver_bodies": "a message of this size",
+    "receiver_revocations": "revoking a task",
+    "receiver_results": "the result backend",
+    "receiver_joins": "a chord",
+    "receiver_members": "a chord",
+}
+
 
 def _if_known(same: str) -> str:
     # MySQL assigns from left to right, so `state` is last.
@@ -92,3 +100,20 @@ def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
         "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
         f" WHERE operation_key IN ({listed}){in_queue}"
     )
+
+
+def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or Django's migrate") -> str:
+    """Return advice for a driver's error from the INSERT or a sender's other statements, or else an empty text."""
+    match error.args:
+        case (1048, str(message)) if "'request_sha256'" in message:
+            return "the outbox has this key with other content: only if this is other work, give it its own key"
+        case (1146, str(message)) if ".receiver_outbox'" in message:
+            return (
+                f"the database has no outbox: use the receiver's, and run {migrate}. If this database is a tenant's,"
+                " set RECEIVER_SHARED_OUTBOX to 1"
+            )
+        case (1146, str(message)):
+            for table, feature in _NEEDED_FOR.items():
+                if f".{table}'" in message:
+                    return f"{feature} needs the table {table}: run {migrate}"
+    return ""

@@ -10,7 +10,7 @@ import pytest
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
-from receiver.flows import discards
+from receiver.flows import repairs
 from receiver.handler.call import Handler
 from receiver.inbox.calls import Calls
 from receiver.inbox.store import Store
@@ -98,8 +98,8 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
         assert await Revoked(lane, QUEUE_ID).find(Lookup("cancelled", (target("key", "cancelled"),), 0))
         await flows.end(key_of(1), task_id=new_id(), retry_of=key_of(1))
         about = {"key": key_of(2), "queue_id": QUEUE_ID}
-        await lane.run(partial(discards.mark, task_id=key_of(2), **about), budget_s=30)
-        await lane.run(partial(discards.hurry, **about), budget_s=30)
+        await lane.run(partial(repairs.note_discarded_result, task_id=key_of(2), **about), budget_s=30)
+        await lane.run(partial(repairs.hurry, **about), budget_s=30)
         await lane.read(partial(claims.poll, queue_id=QUEUE_ID), budget_s=30)
     assert reads[10_000] < 12 * reads[1000]
     assert reads["round"] < 5000
