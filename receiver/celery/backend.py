@@ -30,6 +30,7 @@ from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.celery.results import chords, contents, members
 from receiver.celery.sending import alone, collecting
 from receiver.flows.end import State
+from receiver.handler.secrecy import note_decrypted
 from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
@@ -202,7 +203,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
         if contents.has_ciphertext(content):
-            encrypted.note_decrypted()
+            note_decrypted()
         meta: dict[str, Any] = self.decode_result(contents.serialized_in(content))
         return meta
 

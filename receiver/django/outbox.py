@@ -38,18 +38,6 @@ class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Djan
     """The checked values of the task's INSERT, for a caller that may commit it by itself."""
 
 
-def refuse_statements_in_atomic() -> None:
-    """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
-
-    Django cannot execute that statement, and on another connection it would not commit with the block.
-    """
-    if connections[alias()].in_atomic_block:
-        raise TypeError(
-            "inside Django's atomic, call the task's submit() or receiver.django.outbox.submit; Django cannot execute"
-            " the statement of receiver.outbox.task"
-        )
-
-
 def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> None:
     """Write a task into the outbox, inside `atomic` or a handler. The arguments are those of `receiver.outbox.task`.
 

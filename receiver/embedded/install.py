@@ -13,7 +13,7 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
-from receiver.records.access import if_migrated, sql
+from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES, embedded_queue, note_embedded
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
@@ -48,22 +48,12 @@ def refuse_url(variables: Mapping[str, str]) -> None:
 
 def recorded_queue(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
-
-    async def read() -> str | None:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return await if_migrated(lane.read(embedded_queue, budget_s=CALL_S))
-
-    return loop.run(read())
+    return _on_lane(variables, lambda lane: if_migrated(lane.read(embedded_queue, budget_s=CALL_S)))
 
 
 def has_tables(variables: Mapping[str, str]) -> bool:
     """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
-
-    async def read() -> bool:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return bool(await lane.read(lambda tx: tx.fetch(_HAS_TABLE, {"name": FENCE_TABLE}), budget_s=CALL_S))
-
-    return loop.run(read())
+    return bool(_on_lane(variables, lambda lane: Rows(lane, {}, CALL_S).fetch(_HAS_TABLE, name=FENCE_TABLE)))
 
 
 def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
@@ -105,8 +95,12 @@ async def _take_over(transaction: Transaction, queue_id: str) -> None:
 
 
 def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:
-    async def commit() -> T:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return await lane.run(work, budget_s=CALL_S)
+    return _on_lane(variables, lambda lane: lane.run(work, budget_s=CALL_S))
 
-    return loop.run(commit())
+
+def _on_lane(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
+    async def run() -> T:
+        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
+            return await use(lane)
+
+    return loop.run(run())

@@ -104,7 +104,8 @@ class InDjango(Committing):
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Close the connection before a pause. MySQL may end it meanwhile, or another server become the primary."""
         if self._unwritten:
-            self._write_unwritten()
+            with self._keeping_dates():
+                self.update_from_dict(self._unwritten)
         pause_s = super().tick(*arguments, **options)
         if (pause_s or 0) > 0:
             connections[self._using].close()
@@ -128,10 +129,6 @@ class InDjango(Committing):
         free = {name: fields for name, fields in mapping.items() if self._can_save(name)}
         self._unwritten = {name: fields for name, fields in {**self._unwritten, **mapping}.items() if name not in free}
         super().update_from_dict(free)
-
-    def _write_unwritten(self) -> None:
-        with self._keeping_dates():
-            self.update_from_dict(self._unwritten)
 
     @contextmanager
     def _keeping_dates(self) -> Iterator[None]:

@@ -35,7 +35,7 @@ def publish(celery: Any, exchange: str, message: Message) -> None:
     method, ticket = command["method"], command.get("ticket")
     check_offered(method)
     if method in revoking.METHODS:
-        revoking.publish(celery, method, command["arguments"])
+        revoking.publish(method, command["arguments"])
         _EXPECTED.set(_confirm_revocation(celery, ticket) if ticket else None)
         return
     from receiver.celery.control import database  # a process that only sends or revokes tasks loads no SQLAlchemy

@@ -19,8 +19,8 @@ from receiver.celery.apps import celery_apps
 from receiver.celery.messages.conversion import CARRIER, LARGE, PAYLOAD_VERSION
 from receiver.celery.sending.alone import own_connections
 from receiver.celery.sending.refused import NotOffered
-from receiver.django.installed import django_settings, is_configured
-from receiver.outbox.request import QUEUE_VARIABLE, queue_for
+from receiver.celery.sending.writing import configured_queue
+from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records.outbox.progress import NOT_RELAYED, WITHOUT_RESULT
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.state import RECEIVED_QUEUES
@@ -104,8 +104,7 @@ def _count_without_worker(name: str) -> int:
 
 def _queue_id() -> str:
     """Return Orbit's queue. A sender need not name it if only one uses the database."""
-    configured = getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None
-    if (named := queue_for(None, configured)) != NO_QUEUE:
+    if (named := configured_queue()) != NO_QUEUE:
         return named
     received = [str(one) for (one,) in _fetch(RECEIVED_QUEUES.sql().decode())]
     if len(received) > 1:

@@ -19,11 +19,12 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control.replies import text_of
 from receiver.celery.sending.refused import NotOffered
+from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import alias, django_settings, is_configured
 from receiver.outbox.alone import single_connection
-from receiver.outbox.request import QUEUE_VARIABLE, queue_for
+from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records import control as table
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.state import RECEIVED_QUEUES
@@ -44,7 +45,7 @@ _AMBIGUOUS: Final = f"several queues use this database, so set {QUEUE_VARIABLE} 
 
 def write_command(exchange: str, message: Message) -> None:
     """Commit a command. Raises NotOffered, and kombu's OperationalError, after which the command may be there."""
-    queue_id = _queue_id()
+    queue_id = configured_queue()
     row = table.new_row(queue_id, exchange, text_of(message))
     with _own_cursor(autocommit=False) as cursor:
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
@@ -59,7 +60,7 @@ def write_command(exchange: str, message: Message) -> None:
 
 def read_replies(ticket: str) -> Generator[Message | None, None, None]:
     """Yield each reply once, and None whenever there is no new one. Raises as `write_command` does."""
-    queue_id = _queue_id()
+    queue_id = configured_queue()
     seen: set[str] = set()
     while True:
         with _own_cursor(autocommit=True) as cursor:
@@ -85,11 +86,6 @@ def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
         if error.args and error.args[0] in _NEEDS:
             raise NotOffered(as_typed(f"remote control needs {_NEEDS[error.args[0]]}")) from error
         raise OperationalError(f"remote control cannot use the database: {error}") from error
-
-
-def _queue_id() -> str:
-    configured = getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None
-    return queue_for(None, configured)
 
 
 def _dsn_of_django() -> DSN:

@@ -68,12 +68,6 @@ def is_running() -> bool:
     return CURRENT.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
 
 
-def note_decrypted() -> None:
-    """Treat the running task as encrypted, because it has read an encrypted value, as the task of a chord does."""
-    if (run := SECRECY.get()) is not None:
-        run.is_encrypted = True
-
-
 def is_state_encrypted() -> bool:
     """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
     return is_running() or (_RUN.get() is None and encrypts_all())

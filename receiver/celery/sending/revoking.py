@@ -18,8 +18,7 @@ from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
 from receiver.celery.messages.conversion import ANNOUNCE, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
-from receiver.django.installed import django_settings, is_configured
-from receiver.outbox.request import QUEUE_VARIABLE, Options, queue_for
+from receiver.outbox.request import Options
 from receiver.records.revocations.rows import INSERT, Kind, Target, target, values_of
 
 METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
@@ -38,7 +37,7 @@ _TARGETS_IN_NOTICE: Final = 500
 _TERMINATING: Final[Mapping[Kind, Kind]] = {"id": "terminate id", "stamp": "terminate stamp"}
 
 
-def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
+def publish(method: str, arguments: Mapping[str, Any]) -> None:
     """Write the revocations of one of `METHODS`. Raises ValueError for an unknown signal, and what `write` raises."""
     terminates = method == "terminate" or arguments.get("terminate")
     signal_name = _signal_name(arguments.get("signal") or "SIGTERM") if terminates else None
@@ -48,7 +47,7 @@ def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
         never_sent = collector.never_sent if (collector := collecting.current()) else ()
         targets = [target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent]
     targets.sort()  # so that two callers lock the rows in the same order
-    queue_id = queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None)
+    queue_id = writing.configured_queue()
     for start in range(0, len(targets), _TARGETS_IN_NOTICE):
         some = targets[start : start + _TARGETS_IN_NOTICE]
         payload = json.dumps({NOTICE_IDS: [one.text for one in some if one.kind == "id"]})

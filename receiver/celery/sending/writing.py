@@ -18,10 +18,10 @@ from receiver.celery.messages.conversion import submission
 from receiver.celery.messages.steps import is_successor
 from receiver.celery.sending import alone, collecting, misspelt, outages, refused
 from receiver.celery.sending.transactional import is_transactional
-from receiver.django.installed import is_configured
+from receiver.django.installed import django_settings, is_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.origin import ORIGIN
-from receiver.outbox.request import by_payload, row_of
+from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_of
 from receiver.records.outbox.inserts import Write
 
 if TYPE_CHECKING:
@@ -143,6 +143,11 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     finally:
         ORIGIN.reset(token)
     alone.commit(*rows_of(task))
+
+
+def configured_queue() -> str:
+    """Return the id of Orbit's queue for this sender, or NO_QUEUE if nothing names it."""
+    return queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None)
 
 
 def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:

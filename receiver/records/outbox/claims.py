@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import Transaction
 
 BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 2048
@@ -238,14 +238,11 @@ async def settle(
         elif state == RowState.WAITING:
             failed[outcome].append(key)
     these = {"queue_id": queue_id, "chosen": own if choose else None}
-    writes: list[Asked] = [
-        (MARK_FAILED, {**these, "keys": keys, "state": outcome.state.value, "reason": outcome.reason})
-        for outcome, keys in failed.items()
-    ]
+    for failure, keys in failed.items():
+        values = {**these, "keys": keys, "state": failure.state.value, "reason": failure.reason}
+        await transaction.execute(MARK_FAILED, values)
     if submitted:
-        writes.append((MARK_SUBMITTED, {**these, "keys": [*submitted], "task_ids": [*submitted.values()]}))
-    for write in writes:
-        await transaction.execute(*write)
+        await transaction.execute(MARK_SUBMITTED, {**these, "keys": [*submitted], "task_ids": [*submitted.values()]})
     await changed.note(transaction, own, [row.key for row, one in outcomes.items() if one.other_payload])
     if not (passed_over := {key for key, _ in tried} - {key for key, _, _ in locked}):
         return []

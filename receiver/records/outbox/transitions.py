@@ -101,7 +101,6 @@ replay has any order; an id begins with its time."""
 # Pruning removes a row that it has locked.
 
 DELETE: Final = sql("DELETE FROM receiver_outbox WHERE operation_key = $key AND queue_id = $queue_id")
-"""By the whole primary key, because for a list or a range, MySQL may also lock the rows beside it."""
 
 # The remaining statements leave the state as it is.
 
