@@ -203,7 +203,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
         if contents.has_ciphertext(content):
-            note_decrypted()
+            note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
         meta: dict[str, Any] = self.decode_result(contents.serialized_in(content))
         return meta
 

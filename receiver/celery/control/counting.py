@@ -21,7 +21,7 @@ from receiver.celery.sending.alone import own_connections
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.outbox.request import QUEUE_VARIABLE
-from receiver.records.outbox.progress import NOT_RELAYED, WITHOUT_RESULT
+from receiver.records.outbox.counts import NOT_RELAYED, WITHOUT_RESULT
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.state import RECEIVED_QUEUES
 from receiver.records.view_sql import SCOPES

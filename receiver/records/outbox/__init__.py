@@ -46,7 +46,7 @@ inserts, core      that INSERT, as text and for SQLAlchemy, and what its errors 
 order              the place of a new row in the relay's line, and how late a waiting row is
 claims             the relay's transactions
 rows, unsent       the rows for commands and pages, without and with their requests
-progress           the queries of senders: how far a task has come, and how many wait
+progress, counts   the queries of senders: how far a task has come, and how many wait
 replayed, changed  the tasks that a replay derives again, and those of them that had other arguments
 successors         which task a key stands for after an operator's repair
 blocked, pruning   the lookups of flows, and the deletion of finished rows

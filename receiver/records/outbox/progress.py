@@ -1,4 +1,4 @@
-"""The queries of senders: how far the task with a key has come, and how many are due in a queue of Celery. No I/O."""
+"""How far the task with a key has come, from its row in the outbox to its stored result. No I/O."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -6,7 +6,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.protocol.events.event import Event
 from receiver.records.outbox.replayed import is_unchecked
 from receiver.records.outbox.states import RowState
@@ -22,29 +21,6 @@ IS_DISCARDED: Final = (
     f" WHERE operation_key = %(key)s AND state = '{RowState.DISCARDED}' LIMIT 1"
 )
 REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
-
-_ROWS: Final = 10_000
-"""The count looks at so many rows of each state, as Orbit's does for each kind of task."""
-
-_IS_DUE_IN_QUEUE: Final = (
-    "IF(JSON_VALID(request), CAST(request->>'$.payload.queue' AS BINARY) = UNHEX(%(name_hex)s)"
-    f" AND CAST(request->>'$.payload_version' AS BINARY) = '{PAYLOAD_VERSION}'"
-    " AND IFNULL(CAST(LEFT(request->>'$.not_before', 19) AS DATETIME) <= UTC_TIMESTAMP(), TRUE), FALSE)"
-)
-NOT_RELAYED: Final = (
-    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM receiver_outbox FORCE INDEX (by_state)"
-    f" WHERE queue_id = %(queue_id)s AND state = '{RowState.WAITING}'"
-    f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
-    " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
-)
-WITHOUT_RESULT: Final = (
-    "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
-    " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
-    " AND ended.queue_id = IFNULL(receiver_outbox.chosen_queue_id, receiver_outbox.queue_id)),"
-    f" FALSE, {_IS_DUE_IN_QUEUE}) AS counts FROM receiver_outbox FORCE INDEX (by_state)"
-    f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
-    f" ORDER BY due_at DESC LIMIT {_ROWS}) AS newest WHERE counts"
-)
 
 
 def query(*, with_request: bool = False) -> str:

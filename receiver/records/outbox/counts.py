@@ -1,0 +1,30 @@
+"""The queries that count the due tasks in one of Celery's queues, for any driver."""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from orbit.protocol.celery import PAYLOAD_VERSION
+from receiver.records.outbox.states import RowState
+
+_ROWS: Final = 10_000
+"""The count looks at so many rows of each state, as Orbit's does for each kind of task."""
+
+_IS_DUE_IN_QUEUE: Final = (
+    "IF(JSON_VALID(request), CAST(request->>'$.payload.queue' AS BINARY) = UNHEX(%(name_hex)s)"
+    f" AND CAST(request->>'$.payload_version' AS BINARY) = '{PAYLOAD_VERSION}'"
+    " AND IFNULL(CAST(LEFT(request->>'$.not_before', 19) AS DATETIME) <= UTC_TIMESTAMP(), TRUE), FALSE)"
+)
+NOT_RELAYED: Final = (
+    f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM receiver_outbox FORCE INDEX (by_state)"
+    f" WHERE queue_id = %(queue_id)s AND state = '{RowState.WAITING}'"
+    f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
+    " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
+)
+WITHOUT_RESULT: Final = (
+    "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
+    " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
+    " AND ended.queue_id = IFNULL(receiver_outbox.chosen_queue_id, receiver_outbox.queue_id)),"
+    f" FALSE, {_IS_DUE_IN_QUEUE}) AS counts FROM receiver_outbox FORCE INDEX (by_state)"
+    f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
+    f" ORDER BY due_at DESC LIMIT {_ROWS}) AS newest WHERE counts"
+)
