@@ -8,7 +8,7 @@ import secrets
 import socket
 from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakValueDictionary
 
 from orbit.mysql.group_commit import GroupCommit, GroupLimits
@@ -17,14 +17,16 @@ from orbit.server.reads import GroupedReads
 from orbit.server.tally import Tally
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
+    from collections.abc import Awaitable, Callable, Hashable
 
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
     from orbit.protocol.json.values import Secret
     from orbit.protocol.limits import Limits
     from orbit.server.decide.backlog import Backlog
     from orbit.server.wake import Wake
 
+T = TypeVar("T")
 _HOST_MAX = 48
 _GROUPS = GroupLimits(enough=8, enough_bytes=64 * 1024)
 """Groups need more time outside the database than in it, so small ones side by side are faster."""
@@ -42,7 +44,7 @@ class Platform:
 
     `node` is its name in events, attempts and the audit; it changes with each start. `draining` is set when the node
     must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in groups, and
-    `reads` for frequent reads. Other transactions use `pool`. `tally` counts requests and sessions.
+    `reads` for frequent reads. Other transactions use `read` and `write`. `tally` counts requests and sessions.
     `parent_token` stands for the credential of an embedded Orbit. `handoff` has the sessions that wait for tasks or
     events. `backlogs` has, by queue, what the node remembers about waiting tasks, for as long as a session uses it.
     """
@@ -66,3 +68,11 @@ class Platform:
         object.__setattr__(self, "handoff", Handoff(self.draining, self.wake))
         object.__setattr__(self, "commits", GroupCommit(self.pool, _GROUPS))
         object.__setattr__(self, "reads", GroupedReads(self.pool, self.limits.transaction_s))
+
+    async def read(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Call `LanePool.read` with the node's time limit for a transaction."""
+        return await self.pool.read(work, budget_s=self.limits.transaction_s)
+
+    async def write(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Call `LanePool.run_again` with that limit. So `work` may run several times, but commits at most once."""
+        return await self.pool.run_again(work, budget_s=self.limits.transaction_s)

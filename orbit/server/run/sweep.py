@@ -119,7 +119,7 @@ class Sweeper:
         limits = self._platform.limits
         count = 0
         while True:
-            swept = await self._platform.pool.run_again(self._batch, budget_s=limits.transaction_s)
+            swept = await self._platform.write(self._batch)
             count += swept
             if swept < limits.delivery_batch:
                 return count

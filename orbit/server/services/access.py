@@ -20,9 +20,8 @@ from orbit.server.services import embedded
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from orbit.protocol.limits import Limits
+    from orbit.server.platform import Platform
     from orbit.server.reads import GroupedReads
 
 
@@ -108,15 +107,11 @@ def wrong_queue() -> ApiError:
     return ApiError(ErrorCode.PERMISSION_DENIED, "the credential is for another queue")
 
 
-async def check_queue(pool: LanePool, caller: Caller, queue_id: str, limits: Limits) -> None:
+async def check_queue(platform: Platform, caller: Caller, queue_id: str) -> None:
     """Raise ApiError if the caller cannot use this queue: NOT_FOUND in another namespace, else PERMISSION_DENIED."""
     if queue_id == caller.queue_id:
         return
-
-    async def work(tx: Transaction) -> bool:
-        names = {"queue_id": queue_id, "namespace_id": caller.namespace_id}
-        return await tx.fetch_one(queues.EXISTS, names) is not None
-
-    if await pool.read(work, budget_s=limits.transaction_s):
+    names = {"queue_id": queue_id, "namespace_id": caller.namespace_id}
+    if await platform.read(lambda tx: tx.fetch_one(queues.EXISTS, names)):
         raise wrong_queue()
     raise not_found("queue")

@@ -96,9 +96,7 @@ async def once(
             raise Seen from None
         await work(tx)
 
-    return await settle(
-        platform, operation, lambda: platform.pool.run_again(write, budget_s=platform.limits.transaction_s)
-    )
+    return await settle(platform, operation, lambda: platform.write(write))
 
 
 async def known(tx: Transaction, operation: Operation) -> bool:
@@ -160,7 +158,7 @@ async def settle(platform: Platform, operation: Operation, first: Callable[[], A
         try:
             await first()
         except Seen as seen:
-            found = seen.receipt or await platform.pool.read(look, budget_s=platform.limits.transaction_s)
+            found = seen.receipt or await platform.read(look)
         else:
             return KeyedResource(operation.resource_id, created=True)
         if found is None:

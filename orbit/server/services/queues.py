@@ -33,11 +33,7 @@ if TYPE_CHECKING:
 
 async def list_queues(platform: Platform, caller: Caller) -> QueuePage:
     """List the caller's queues. Safe to cancel."""
-
-    async def work(tx: Transaction) -> Queue:
-        return await _read(tx, caller.queue_id)
-
-    return QueuePage(queues=[await platform.pool.read(work, budget_s=platform.limits.transaction_s)])
+    return QueuePage(queues=[await platform.read(lambda tx: _read(tx, caller.queue_id))])
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +60,7 @@ async def set_name_paused(platform: Platform, caller: Caller, queue_id: str, nam
 
     A pause also raises ApiError NOT_FOUND for a name that no worker has described, because it would stop nothing.
     """
-    await check_queue(platform.pool, caller, queue_id, platform.limits)
+    await check_queue(platform, caller, queue_id)
 
     async def work(tx: Transaction) -> Queue:
         await tx.fetch_one(sql.LOCK, {"queue_id": queue_id})
@@ -82,7 +78,7 @@ async def set_name_paused(platform: Platform, caller: Caller, queue_id: str, nam
         await audit.note(tx, caller, action, queue_id, {"paused": paused, "queue_name": name})
         return await _read(tx, queue_id)
 
-    queue = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    queue = await platform.write(work)
     platform.wake.notify(queue_key(queue_id))
     return queue
 
@@ -96,7 +92,7 @@ async def set_limits(platform: Platform, caller: Caller, queue_id: str, limits: 
 
 
 async def _perform(platform: Platform, caller: Caller, queue_id: str, act: _Act) -> Queue:
-    await check_queue(platform.pool, caller, queue_id, platform.limits)
+    await check_queue(platform, caller, queue_id)
 
     async def work(tx: Transaction) -> Queue:
         await tx.fetch_one(sql.LOCK, {"queue_id": queue_id})
@@ -107,7 +103,7 @@ async def _perform(platform: Platform, caller: Caller, queue_id: str, act: _Act)
             await audit.note(tx, caller, act.name, queue_id, dict(act.values))
         return after
 
-    queue = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    queue = await platform.write(work)
     platform.wake.notify(queue_key(queue_id))
     return queue
 

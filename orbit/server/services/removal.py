@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 async def status(platform: Platform, caller: Caller, queue_id: str) -> RemovalStatus:
     """Return the times that a consumer needs for its own retention. Raises ApiError. Safe to cancel."""
-    await check_queue(platform.pool, caller, queue_id, platform.limits)
+    await check_queue(platform, caller, queue_id)
 
     async def work(tx: Transaction) -> RemovalStatus:
         ((now,),) = await tx.fetch(CLOCK)
@@ -43,12 +43,12 @@ async def status(platform: Platform, caller: Caller, queue_id: str) -> RemovalSt
             open_since=format_time(min(firsts)) if firsts else UNSET,
         )
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def remove(platform: Platform, caller: Caller, queue_id: str, request: RemoveTasks) -> TasksRemoved:
     """Remove some tasks. Raises ApiError, InvalidValue and the errors of `LanePool.run`. Safe to repeat."""
-    await check_queue(platform.pool, caller, queue_id, platform.limits)
+    await check_queue(platform, caller, queue_id)
     rule = Rule(
         queue_id,
         finished_before=_time(request.finished_before, "finished_before"),

@@ -41,7 +41,7 @@ async def list_page(platform: Platform, caller: Caller, subscription_id: str, si
             return AcknowledgedPage(event_ids=[], checkpoint=since)
         return await _read(tx, subscription_id, Checkpoint() if reused else since, now)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def _read(tx: Transaction, subscription_id: str, since: Checkpoint, now: datetime) -> AcknowledgedPage:

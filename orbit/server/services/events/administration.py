@@ -56,7 +56,7 @@ async def grant(
         await tx.execute(sql.GRANT, {"number": number, "new_state": after.state.value, "budget": after.attempt_budget})
 
     await once(platform, operation, work)
-    delivery = _shown(await platform.pool.read(look, budget_s=platform.limits.transaction_s))
+    delivery = _shown(await platform.read(look))
     platform.wake.notify(subscription_key(delivery.subscription_id))
     return delivery
 
@@ -77,7 +77,7 @@ async def discard(platform: Platform, caller: Caller, delivery_id: str) -> http_
             await audit.note(tx, caller, "deliveries.discard", delivery_id, {"attempts": facts.attempts})
         return await _reachable(tx, caller, delivery_id)
 
-    delivery = _shown(await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
+    delivery = _shown(await platform.write(work))
     platform.wake.notify(subscription_key(delivery.subscription_id))
     return delivery
 
@@ -126,7 +126,7 @@ async def list_page(
         states = [one.value for one in DeliveryState if state in {None, one}]
         return await tx.fetch(sql.AMONG, {**wanted, "delivery_ids": ids, "states": states})
 
-    rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    rows = await platform.read(work)
     deliveries, more = page_of([_shown(row) for row in rows], limit, lambda one: one.delivery_id)
     return http_tasks.DeliveryPage(deliveries=deliveries, next=more)
 

@@ -97,7 +97,7 @@ async def open_subscription(platform: Platform, caller: Caller, subscription_id:
         ((now,),) = await tx.fetch(sql.CLOCK)
         return Opened(subscription.queue_id, now.replace(tzinfo=UTC))
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def take_back(platform: Platform, subscription_id: str, consumer_id: str, held: Iterable[Held]) -> int:
@@ -120,7 +120,7 @@ async def take_back(platform: Platform, subscription_id: str, consumer_id: str, 
             platform.wake.after(tx, [subscription_key(subscription_id)])
         return len(numbers)
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)
 
 
 async def claim(
@@ -191,7 +191,7 @@ async def claim(
         return claimed
 
     try:
-        return await platform.pool.run_again(work, budget_s=limits.transaction_s)
+        return await platform.write(work)
     except CommitUnconfirmed:
         if not claimed.numbers:
             raise
@@ -303,7 +303,7 @@ async def acknowledge_sets(
 
     if len(sets) <= QUICK_SETS and sum(map(len, sets.values())) == len(ack.deliveries):
         with suppress(_Changed):
-            await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+            await platform.write(work)
             return Refusals()
     verdicts = (await acknowledge(platform, subscription_id, ack)).verdicts
     return Refusals(tuple(one for one in verdicts if one.code is not None))
@@ -337,7 +337,7 @@ async def renew(platform: Platform, subscription_id: str, renewal: Renew) -> Ver
             await tx.execute(sql.RENEW, {"delivery_nos": list(chosen), "end": end.replace(tzinfo=None)})
         return verdicts
 
-    return Verdicts(verdicts=await platform.pool.run_again(work, budget_s=limits.transaction_s))
+    return Verdicts(verdicts=await platform.write(work))
 
 
 async def _settle(
@@ -362,7 +362,7 @@ async def _settle(
             platform.wake.after(tx, [(subscription_key if available else window_key)(subscription_id)])
         return Verdicts(verdicts=ruling.verdicts)
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)
 
 
 def _change(step: Step | Delayed, numbers: Sequence[int], now: datetime) -> Asked:

@@ -33,7 +33,7 @@ async def count(platform: Platform, caller: Caller, subscription_id: str) -> Fai
         await load(tx, caller, subscription_id)
         return await sql.read_failures(tx, subscription_id)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def retry(platform: Platform, caller: Caller, subscription_id: str, request: RetryFailures) -> FailuresRetried:
@@ -49,4 +49,4 @@ async def retry(platform: Platform, caller: Caller, subscription_id: str, reques
             platform.wake.after(tx, [subscription_key(subscription_id)])
         return FailuresRetried(retried=retried, next=rows[-1][0] if len(rows) == PAGE else UNSET)
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)

@@ -82,7 +82,7 @@ async def list_page(platform: Platform, caller: Caller, subscription_id: str, wa
             removed_until=UNSET if removed_until is None else format_time(removed_until),
         )
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def read(platform: Platform, caller: Caller, subscription_id: str, event_ids: list[str]) -> EventTexts:
@@ -96,7 +96,7 @@ async def read(platform: Platform, caller: Caller, subscription_id: str, event_i
         texts: dict[str, str] = dict(await reader.fetch(sql.TEXTS, event_ids=visible)) if visible else {}
         return EventTexts(texts=[texts.get(one) for one in first])
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def removed(platform: Platform, caller: Caller, subscription_id: str) -> RemovedEvents:
@@ -106,7 +106,7 @@ async def removed(platform: Platform, caller: Caller, subscription_id: str) -> R
         rows = await (await _reader(platform, tx, caller, subscription_id)).fetch(sql.REMOVED)
         return RemovedEvents(entries=[ReplayEntry(event_id=one, occurred_at=format_time(at)) for one, at in rows])
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def note_replayed(platform: Platform, caller: Caller, subscription_id: str, event_ids: list[str]) -> Replayed:
@@ -136,7 +136,7 @@ async def note_replayed(platform: Platform, caller: Caller, subscription_id: str
             await tx.execute(INSERT_ACKED.of(rows))
         return Replayed(added=len(rows))
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)
 
 
 async def _reader(platform: Platform, tx: Transaction, caller: Caller, subscription_id: str) -> _Reader:

@@ -46,7 +46,7 @@ async def create(
     """
     if len(set(request.event_types)) != len(request.event_types):
         raise InvalidValue("event_types", "must not have the same type twice")
-    await check_queue(platform.pool, caller, request.queue_id, platform.limits)
+    await check_queue(platform, caller, request.queue_id)
     types = [one for one in EventType if one in request.event_types]
     subscription_id = new_id()
     operation = Operation(
@@ -65,7 +65,7 @@ async def create(
         return bool(count >= limit) and not await known(tx, operation)
 
     # Subscriptions are never removed, so this needs no locks. A program that asks in a loop would hold up others there.
-    if await platform.pool.read(full, budget_s=platform.limits.transaction_s):
+    if await platform.read(full):
         raise _too_many(limit)
 
     async def work(tx: Transaction) -> None:
@@ -101,11 +101,7 @@ async def create(
 
 async def get(platform: Platform, caller: Caller, subscription_id: str) -> Subscription:
     """Read one subscription. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
-
-    async def work(tx: Transaction) -> SubscriptionRow:
-        return await load(tx, caller, subscription_id)
-
-    return _shown(await platform.pool.read(work, budget_s=platform.limits.transaction_s))
+    return _shown(await platform.read(lambda tx: load(tx, caller, subscription_id)))
 
 
 async def list_subscriptions(platform: Platform, caller: Caller) -> SubscriptionPage:
@@ -124,7 +120,7 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
             keys={one: keys[one] for one in ids if one in keys} or msgspec.UNSET,
         )
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, *, enabled: bool) -> Subscription:
@@ -141,7 +137,7 @@ async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, 
         await tx.execute(sql.SET_ENABLED, {"id": subscription_id, "enabled": enabled})
         return await load(tx, caller, subscription_id)
 
-    row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row = await platform.write(work)
     platform.wake.notify(subscription_key(subscription_id))
     return _shown(row)
 
@@ -156,7 +152,7 @@ async def set_window(platform: Platform, caller: Caller, subscription_id: str, w
             await audit.note(tx, caller, "subscription.window", subscription_id, {"before": before, "window": window})
         return await load(tx, caller, subscription_id)
 
-    row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row = await platform.write(work)
     platform.wake.notify(subscription_key(subscription_id))
     return _shown(row)
 
@@ -178,7 +174,7 @@ async def bind(
             await tx.execute(sql.SET_EARLIER_NAMES, {"id": subscription_id, "earlier_names": " ".join(earlier)})
         return await load(tx, caller, subscription_id)
 
-    return _shown(await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
+    return _shown(await platform.write(work))
 
 
 async def load(tx: Transaction, caller: Caller, subscription_id: str, *, lock: bool = False) -> SubscriptionRow:

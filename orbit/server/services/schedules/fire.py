@@ -96,9 +96,8 @@ async def fire_due(platform: Platform) -> float:
 
 
 async def _fire_page(platform: Platform, met: _Obstacles) -> float:
-    upcoming = await platform.pool.read(
-        lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE, "left_out": list(met.locked) or [""]}),
-        budget_s=platform.limits.transaction_s,
+    upcoming = await platform.read(
+        lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE, "left_out": list(met.locked) or [""]})
     )
     batches = _batches([(one, queue_id, size) for one, queue_id, size, due_at, now in upcoming if due_at <= now])
 
@@ -135,9 +134,7 @@ async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequenc
     if met.outage or queue_id in met.locked:
         return 0
     try:
-        turns = await platform.pool.run_again(
-            lambda tx: _take_turns(platform, met, tx, queue_id, ids), budget_s=platform.limits.transaction_s
-        )
+        turns = await platform.write(lambda tx: _take_turns(platform, met, tx, queue_id, ids))
     except DatabaseError as error:
         met.outage = error if _is_outage(error) else met.outage
         if met.outage or error.errno is None or error.kind in _NO_FAULT_OF_A_ROW:
@@ -156,10 +153,7 @@ async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequenc
         return await _fire(platform, met, queue_id, ids[:half]) + await _fire(platform, met, queue_id, ids[half:])
     _log.warning("schedule failed", schedule_id=ids[0], queue_id=queue_id, reason=reason)
     with suppress(DatabaseError):  # it stays due, which the lookout notices
-        await platform.pool.run_again(
-            lambda tx: tx.execute(sql.POSTPONE, {"id": ids[0], "last_error": reason}),
-            budget_s=platform.limits.transaction_s,
-        )
+        await platform.write(lambda tx: tx.execute(sql.POSTPONE, {"id": ids[0], "last_error": reason}))
     return 0
 
 

@@ -67,7 +67,7 @@ async def declare(
     platform: Platform, caller: Caller, name: str, request: DeclareSchedule, payload: Value, *, only: Only | None
 ) -> tuple[Schedule, bool]:
     """Create a schedule or replace its definition, and say whether it is new. Also raises InvalidValue."""
-    await check_queue(platform.pool, caller, request.task.queue_id, platform.limits)
+    await check_queue(platform, caller, request.task.queue_id)
     wanted = await offload(len(bytes(request.task.payload)), decide.columns_of, request, payload, platform.limits)
 
     async def work(tx: Transaction) -> tuple[Row, bool, int]:
@@ -95,7 +95,7 @@ async def declare(
         changed = await _change(tx, caller, "schedule.update", row, changes | {"updated_at": now})
         return changed, False, changed["skipped_missed"] - row["skipped_missed"]
 
-    row, created, missed = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row, created, missed = await platform.write(work)
     platform.tally.occurrences.update(missed=missed)
     return _whole(row), created
 
@@ -109,9 +109,7 @@ async def get(platform: Platform, caller: Caller, name: str) -> Schedule:
 async def list_page(platform: Platform, caller: Caller, after: str, limit: int) -> SchedulePage:
     """List the schedules whose names follow `after`."""
     wanted: Row = {"queue_id": caller.queue_id, "application_id": caller.application_id, "after": after}
-    found = await platform.pool.read(
-        lambda tx: tx.fetch(sql.LIST, wanted | {"page": limit + 1}), budget_s=platform.limits.transaction_s
-    )
+    found = await platform.read(lambda tx: tx.fetch(sql.LIST, wanted | {"page": limit + 1}))
     rows, more = page_of(named(sql.SUMMARY, found), limit, lambda row: row["name"])
     return SchedulePage(schedules=[_shown(ScheduleSummary, row) for row in rows], next=more)
 
@@ -137,7 +135,7 @@ async def set_paused(platform: Platform, caller: Caller, name: str, *, paused: b
         changed = await _change(tx, caller, action, row, changes | {"updated_at": now})
         return changed, changed["skipped_missed"] - row["skipped_missed"]
 
-    row, missed = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row, missed = await platform.write(work)
     platform.tally.occurrences.update(missed=missed)
     return _shown(ScheduleSummary, row)
 
@@ -172,7 +170,7 @@ async def delete(platform: Platform, caller: Caller, name: str) -> ScheduleDelet
             await _note(tx, caller, "schedule.delete", row)
         return ScheduleDeleted(deleted=row is not None)
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)
 
 
 def _new(caller: Caller, name: str, wanted: Row, now: datetime) -> Row:

@@ -60,7 +60,7 @@ async def cancel(platform: Platform, caller: Caller, task_id: str, *, only_unsta
             platform.wake.after(tx, [instance_key(attempt["instance_id"]), queue_key(caller.queue_id)])
         return task
 
-    row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row = await platform.write(work)
     return read.task_for(caller, row)
 
 

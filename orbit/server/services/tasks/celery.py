@@ -26,10 +26,7 @@ TASKS_MOST: Final = 50
 
 async def get_history(platform: Platform, caller: Caller, celery_id: str) -> CeleryHistory:
     """Read a history among the application's tasks on the caller's queue. Safe to cancel."""
-    return await platform.pool.read(
-        lambda tx: read_history(tx, celery_id, caller.queue_id, caller.application_id),
-        budget_s=platform.limits.transaction_s,
-    )
+    return await platform.read(lambda tx: read_history(tx, celery_id, caller.queue_id, caller.application_id))
 
 
 async def read_history(

@@ -47,7 +47,7 @@ async def list_attempts(platform: Platform, caller: Caller, task_id: str, after:
         late = named(sql.EVIDENCE_COLUMNS, reports)
         return AttemptPage(attempts=[_record(row, late) for row in named(sql.ATTEMPT_COLUMNS, rows)], next=more)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 def _record(row: dict[str, Any], reports: Iterable[dict[str, Any]]) -> AttemptRecord:

@@ -79,19 +79,17 @@ async def list_tasks(
         rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: cursor_of(row[order], row["task_id"]))
         return TaskPage(tasks=await summaries(tx, rows), next=more)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def count_causes(platform: Platform, caller: Caller) -> TaskCauses:
     """Count the application's tasks on the caller's queue that need review or have failed. Safe to cancel."""
-    return await platform.pool.read(
-        lambda tx: causes.count(tx, caller.queue_id, caller.application_id), budget_s=platform.limits.transaction_s
-    )
+    return await platform.read(lambda tx: causes.count(tx, caller.queue_id, caller.application_id))
 
 
 async def count_due(platform: Platform, caller: Caller) -> DueTasks:
     """Count the tasks that a worker on the caller's queue could take now. Safe to cancel."""
-    return await platform.pool.read(lambda tx: due.count(tx, caller.queue_id), budget_s=platform.limits.transaction_s)
+    return await platform.read(lambda tx: due.count(tx, caller.queue_id))
 
 
 async def list_events(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> EventPage:
@@ -120,7 +118,7 @@ async def _past(
         await task_service.check_owner(tx, caller, task_id)
         return await tx.fetch(statement, {"task_id": task_id, "after": after, "page": limit + 1})
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def summaries(tx: Transaction, rows: list[dict[str, Any]]) -> list[TaskSummary]:

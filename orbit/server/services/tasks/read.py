@@ -30,11 +30,8 @@ _POLL_SHARE: Final = 0.1
 
 async def get(platform: Platform, caller: Caller, task_id: str) -> Task:
     """Read one task, as `task_for` shows it. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
-
-    async def work(tx: Transaction) -> TaskRow | None:
-        return next(iter(named(sql.COLUMNS, await tx.fetch(sql.TASK, {"task_id": task_id}))), None)
-
-    return task_for(caller, owned(caller, await platform.pool.read(work, budget_s=platform.limits.transaction_s)))
+    rows = named(sql.COLUMNS, await platform.read(lambda tx: tx.fetch(sql.TASK, {"task_id": task_id})))
+    return task_for(caller, owned(caller, rows[0] if rows else None))
 
 
 async def wait(
@@ -83,7 +80,7 @@ async def get_many(platform: Platform, caller: Caller, task_ids: Sequence[str]) 
         rows = await tx.fetch(sql.TASKS, {**owner, "task_ids": first})
         return first, {row["task_id"]: row for row in named(sql.COLUMNS, rows)}
 
-    first, rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    first, rows = await platform.read(work)
     answers: list[Task | ApiError] = []
     size = 0
     for task_id in first:

@@ -39,9 +39,7 @@ _AFTER_ALL_IDS: Final = "g"
 
 async def get_figures(platform: Platform, caller: Caller) -> TaskFigures:
     """Count the tasks on the caller's queue. Safe to cancel."""
-    return await platform.pool.read(
-        lambda tx: figures.read(tx, caller.queue_id, caller.application_id), budget_s=platform.limits.transaction_s
-    )
+    return await platform.read(lambda tx: figures.read(tx, caller.queue_id, caller.application_id))
 
 
 async def search(platform: Platform, caller: Caller, request: SearchTasks) -> FoundTasks:
@@ -57,7 +55,7 @@ async def search(platform: Platform, caller: Caller, request: SearchTasks) -> Fo
         found = await _described(tx, caller, request.subscription_id, positions) if positions else []
         return FoundTasks(tasks=found, next=UNSET if last is None else cursor_of(*last))
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 def first_page(parts: Sequence[sql.Found], limit: int) -> tuple[list[sql.Position], sql.Position | None]:

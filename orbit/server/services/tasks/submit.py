@@ -59,12 +59,10 @@ async def submit(
     or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the same key
     finds out the outcome. If a worker is the `asker`, a task that this creates may also be started for it.
     """
-    await check_queue(platform.pool, caller, asked.request.queue_id, platform.limits)
+    await check_queue(platform, caller, asked.request.queue_id)
     new = _New.of(caller, operation_key, asked, *new_ids(2), asker=asker)
     if (refusal := submission.refusal_if_new(asked.request)) is not None:
-        stored = await platform.pool.read(
-            lambda tx: repeated(tx, new.operation), budget_s=platform.limits.transaction_s
-        )
+        stored = await platform.read(lambda tx: repeated(tx, new.operation))
         if stored is None:
             raise refusal
         return stored

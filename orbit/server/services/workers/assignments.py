@@ -112,7 +112,7 @@ async def again(platform: Platform, session: Session, attempt_ids: Collection[st
         names = {"attempt_ids": list(attempt_ids), "instance_id": session.instance_id}
         return await tx.fetch(sql.UNSTARTED, names)
 
-    found = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    found = await platform.read(work)
     rows = [dict(zip(sql.UNSTARTED_COLUMNS, one, strict=True)) for one in found]
     # An older version used random secrets, which cannot be created again. The leases of such attempts just end.
     return [

@@ -76,7 +76,7 @@ async def resume(platform: Platform, session: Session, attempt: Attempt) -> Leas
         row = ruling.proved(session, attempt, None if found is None else endings.row_of(found))
         return leases.lease_of(row)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 async def _rule(platform: Platform, asked: Asked) -> CommandResult:

@@ -81,7 +81,7 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
             walk.laps.clear()
         return Candidates(task_ids, whole, remembered, search.paused)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 def _one_for_each_key(tasks: Sequence[Candidate]) -> list[Candidate]:

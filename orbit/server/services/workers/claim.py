@@ -71,4 +71,4 @@ async def _alone(platform: Platform, session: Session, known: Situation) -> Clai
         (claimed,) = await claim_step.assign(platform, tx, ledger, [claim_step.Claim(session, situation, found)])
         return claimed
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)

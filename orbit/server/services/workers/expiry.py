@@ -71,11 +71,8 @@ async def _end_one(
     names: tuple[str, ...],
     refused: set[tuple[str, ...]],
 ) -> bool:
-    async def work(tx: Transaction) -> bool:
-        return await end(tx, platform, *names)
-
     try:
-        return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+        return await platform.write(lambda tx: end(tx, platform, *names))
     except DatabaseError as error:
         if error.kind not in {Kind.DATA, Kind.DEFECT}:
             raise

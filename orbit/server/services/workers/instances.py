@@ -88,7 +88,7 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
     IDEMPOTENCY_CONFLICT for values that differ from the first hello. Also raises the errors of `LanePool.run`. After a
     cancellation, the session may have begun; the next hello begins another one.
     """
-    await check_queue(platform.pool, caller, hello.queue_id, platform.limits)
+    await check_queue(platform, caller, hello.queue_id)
 
     async def work(tx: Transaction) -> tuple[datetime, int, bool]:
         row = await tx.fetch_one(sql.REGISTRATION, {"instance_id": hello.instance_id})
@@ -172,7 +172,7 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
         _choose_backlog(platform, session)
     if session.unstored is not None and await descriptions.store(platform, session, session.unstored):
         session.unstored = None
-    now = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    now = await platform.write(work)
     return _welcome(
         session,
         now,
@@ -213,10 +213,10 @@ async def _first_or_next(
     platform: Platform, work: Callable[[Transaction], Awaitable[tuple[datetime, int, bool]]]
 ) -> tuple[datetime, int, bool]:
     try:
-        return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+        return await platform.write(work)
     except _Raced:
         # Another first hello of this instance was committed, so this one begins the next session.
-        return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+        return await platform.write(work)
 
 
 async def _register(tx: Transaction, platform: Platform, caller: Caller, hello: Hello) -> datetime:

@@ -38,7 +38,7 @@ async def list_workers(platform: Platform, caller: Caller) -> WorkerList:
         room = platform.limits.history_bytes - len(msgspec.json.encode(queue_names))
         return WorkerList(workers=_within(workers, room), queue_names=queue_names)
 
-    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    return await platform.read(work)
 
 
 def _record(row: dict[str, Any], task_ids: list[str]) -> WorkerRecord:

@@ -103,4 +103,4 @@ async def recall(platform: Platform, session: Session, message_id: str) -> NextT
         await tx.fetch(sql.LOCK, {"instance_ids": [session.instance_id]})
         return await next_tasks.started_by(tx, session, message_id)
 
-    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    return await platform.write(work)

@@ -115,7 +115,7 @@ async def cancellations(
         )
         return running.rows, ended.rows
 
-    running, ended = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+    running, ended = await platform.read(work)
     asked = [
         Cancellation(
             task_id=task_id, attempt_id=attempt_id, epoch=epoch, cancel_requested_at=asked_at.replace(tzinfo=UTC)
