@@ -15,7 +15,7 @@ from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
 from orbit.cli.misses import misses
 from orbit.cli.pages import every
-from orbit.cli.run import F, key_option, operation_key, run, say
+from orbit.cli.run import key_option, operation_key, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
 from orbit.cli.task_ids import task_to_change
 from orbit.cli.watch import TASK_FIRST
@@ -26,6 +26,7 @@ from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask, Task, Tas
 from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
+from orbit.terminal.options import F, option_group
 from orbit.terminal.printer import Printer, json_option
 
 # In the order of a task's life, so that a task that moves on while the lists are read is still found.
@@ -42,7 +43,7 @@ _AFTER_CANCEL: Final = {
 def _target_options(states: Sequence[TaskState], default: str) -> Callable[[F], F]:
     """Add the arguments and options for the members of a _Targets to a command."""
     choices = click.Choice([state.value for state in states], case_sensitive=False)
-    options: tuple[Callable[[F], F], ...] = (
+    return option_group(
         click.argument("task_ids", metavar="[TASK_ID]...", nargs=-1, type=TaskIdArgument()),
         click.option("--all", "everything", is_flag=True, help="All tasks that the next five options select."),
         click.option(
@@ -55,13 +56,6 @@ def _target_options(states: Sequence[TaskState], default: str) -> Callable[[F], 
         selection_options,
         click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be changed."),
     )
-
-    def add(command: F) -> F:
-        for one in reversed(options):
-            command = one(command)
-        return command
-
-    return add
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

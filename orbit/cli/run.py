@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Final, NoReturn, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NoReturn
 
 import click
 import msgspec
@@ -33,7 +33,6 @@ FAILURE: Final = 1
 USAGE: Final = 2
 _IF_TAKEN: Final = "for a new operation, use another --key"
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _log = get_logger(__name__)
 
@@ -71,7 +70,21 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
         async with OrbitClient.from_environment(variables) as client:
             await work(client)
 
-    _run(with_client(), key, if_taken)
+    try:
+        run_loop(with_client())
+    except (InvalidConfiguration, InvalidRequest, SettingsError) as error:
+        fail(str(error), USAGE)
+    except (HTTPError, TransportError) as error:
+        fail(_sentence(error, key, if_taken))
+    except (OrbitError, Failed) as error:
+        fail(str(error))
+    except (OutputFailed, OSError):
+        # The launcher reports them.
+        raise
+    except Exception as error:  # noqa: BLE001 - the process ends here
+        # Log only classes and positions, because the text of an unexpected error can contain secrets.
+        _log.exception("unexpected error")
+        fail(f"unexpected {type(error).__name__}; the log has its position in the code")
 
 
 def _variables() -> Mapping[str, str]:
@@ -110,24 +123,6 @@ def fail(message: str, code: int = FAILURE) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
     say(as_error(f"error: {message}"))
     raise SystemExit(code)
-
-
-def _run(work: Coroutine[Any, Any, None], key: str | None, if_taken: str) -> None:
-    try:
-        run_loop(work)
-    except (InvalidConfiguration, InvalidRequest, SettingsError) as error:
-        fail(str(error), USAGE)
-    except (HTTPError, TransportError) as error:
-        fail(_sentence(error, key, if_taken))
-    except (OrbitError, Failed) as error:
-        fail(str(error))
-    except (OutputFailed, OSError):
-        # The launcher reports them.
-        raise
-    except Exception as error:  # noqa: BLE001 - the process ends here
-        # Log only classes and positions, because the text of an unexpected error can contain secrets.
-        _log.exception("unexpected error")
-        fail(f"unexpected {type(error).__name__}; the log has its position in the code")
 
 
 def _sentence(error: HTTPError | TransportError, key: str | None, if_taken: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Final, Literal
 
@@ -12,7 +12,7 @@ from msgspec import UNSET, structs
 
 from orbit.cli.many import merged, task_of, warn_of_single_attempt
 from orbit.cli.pages import print_list
-from orbit.cli.run import F, Failed, after_option, key_option, limit_option, operation_key, print_answer, run, say
+from orbit.cli.run import Failed, after_option, key_option, limit_option, operation_key, print_answer, run, say
 from orbit.cli.submit import print_submitted, wait_option
 from orbit.cli.task_options import task_members, task_options, warn_of_short_timeout, with_timeout
 from orbit.cli.watch import TASK_FIRST, show_result_option
@@ -24,6 +24,7 @@ from orbit.sdk.submission import send_either
 from orbit.terminal.durations import Duration, milliseconds
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import members, printable, shown
+from orbit.terminal.options import F, option_group
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("name", "paused", "next_at", "last_error", "cron", "zone", "every_ms", "handler", "next_times")
@@ -33,10 +34,10 @@ _MEMBER: Final = re.compile(r"(?:^|`\$\.)(?:task\.)?(\w+)[:`\[]")
 _name = click.argument("name")
 
 
-def _timing_options(command: F) -> F:
+def _timing_options() -> Callable[[F], F]:
     every, limit = Duration(timedelta(seconds=1), timedelta(days=366)), click.IntRange(1, 1_000)
     catch_up, overlap = (click.Choice(list(one), case_sensitive=False) for one in (CatchUp, Overlap))
-    options = (
+    return option_group(
         click.option("--cron", metavar="EXPR", help="Minute, hour, day, month and weekday, in quotes: '30 2 * * *'."),
         click.option("--zone", help="The time zone of --cron, such as Europe/Berlin; initially UTC."),
         click.option("--every", "every_ms", type=every, help="A fixed interval, such as 5m."),
@@ -44,9 +45,6 @@ def _timing_options(command: F) -> F:
         click.option("--catch-up-limit", type=limit, help="The most that --catch-up all runs; initially 100."),
         click.option("--overlap", type=overlap, help="What to do while the previous task is open; initially skip."),
     )
-    for option in reversed(options):
-        command = option(command)
-    return command
 
 
 @click.group()
@@ -65,7 +63,7 @@ def schedule() -> None:
 )
 @_name
 @click.argument("handler")
-@_timing_options
+@_timing_options()
 @task_options()
 @json_option
 def create(name: str, *, as_json: bool, **options: Any) -> None:
@@ -86,7 +84,7 @@ def create(name: str, *, as_json: bool, **options: Any) -> None:
 
 @schedule.command(epilog=examples("orbit schedule update nightly --cron '0 4 * * MON-FRI' --max-attempts 3"))
 @_name
-@_timing_options
+@_timing_options()
 @click.option("--handler", help="The handler of the tasks.")
 @task_options(defaults=False)
 @click.option("--no-labels", is_flag=True, help="Remove the labels that the schedule had.")

@@ -11,19 +11,20 @@ from typing import Final, NamedTuple, Self
 import click
 from msgspec import UNSET
 
-from orbit.cli.run import F, Failed, once
+from orbit.cli.run import Failed, once
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.causes import readable
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import HTTPError, OrbitClient, TaskCause, TaskPage, TaskState, TaskSummary
+from orbit.terminal.options import option_group
 from orbit.terminal.times import Since
 
 RETRIABLE: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED, TaskState.CANCELLED)
 TOO_OLD: Final = "Orbit's node is too old to tell the causes of tasks and which were retried; upgrade it"
 
 _LINE_NUMBER: Final = re.compile(r"(:[0-9]+)+$")
-_OPTIONS: Final = (
+selection_options: Final = option_group(
     click.option(
         "--handler",
         "handlers",
@@ -49,13 +50,7 @@ _OPTIONS: Final = (
         help="Only those that got their state from this time on (UTC without an offset), or of this age: 12h.",
     ),
 )
-
-
-def selection_options(command: F) -> F:
-    """Add the options for the members of a Selection to a command."""
-    for add in reversed(_OPTIONS):
-        command = add(command)
-    return command
+"""The options for the members of a Selection."""
 
 
 class Kind(NamedTuple):

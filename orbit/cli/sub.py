@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 import click
 
-from orbit.cli.pages import chained, print_list
-from orbit.cli.run import (
-    after_option,
-    key_option,
-    limit_option,
-    operation_key,
-    print_answer,
-    run,
-)
+from orbit.cli.pages import chained, every, print_list
+from orbit.cli.run import after_option, key_option, limit_option, operation_key, print_answer, run
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
@@ -223,19 +217,16 @@ def grant_expired(subscription_id: str, attempts: int) -> None:
     """
 
     async def work(client: OrbitClient) -> None:
-        granted, after = 0, None
+        read = partial(client.list_deliveries, subscription_id, state=DeliveryState.EXPIRED)
+        granted = 0
         # Only one pass, because a delivery that still fails can expire again at once.
-        while True:
-            page = await client.list_deliveries(subscription_id, state=DeliveryState.EXPIRED, after=after)
+        async for page in every(lambda place: read(after=place)):
             expired = page.deliveries
             # More at a time would wait for a connection, and give up if Orbit is slow.
             for start in range(0, len(expired), CONNECTIONS):
                 some = expired[start : start + CONNECTIONS]
                 await asyncio.gather(*(client.grant(new_operation_key(), one.delivery_id, attempts) for one in some))
             granted += len(expired)
-            if not isinstance(page.next, str):
-                break
-            after = page.next
         write_lines(f"granted={granted}")
 
     run(work)

@@ -23,7 +23,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.examples import examples
-from orbit.terminal.lines import Members, members, plain, printable, word
+from orbit.terminal.lines import Members, at_end, members, plain, printable, word
 from orbit.terminal.printer import Printer, json_option
 from orbit.terminal.shell import option
 
@@ -189,9 +189,7 @@ async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[Ta
 
 def _members(group: TaskCause) -> Members:
     given = members(group) | ({"command": word(_repair(group))} if group.open else {})
-    if "error_codes" in given:  # programs rely on the order of a line, and this member is newer than `command`
-        given["error_codes"] = given.pop("error_codes")
-    return given
+    return at_end(given, "error_codes")  # it is newer than `command`
 
 
 def _in_words(group: TaskCause, named: Members) -> str:

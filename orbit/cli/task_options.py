@@ -11,12 +11,13 @@ import click
 import msgspec
 
 from orbit.cli.documents import given
-from orbit.cli.run import F, say
+from orbit.cli.run import say
 from orbit.protocol.http.tasks import DAY_MS, DELAY_MS_MAX, EXECUTION_MS_MIN, Labels
 from orbit.protocol.json import strict
 from orbit.sdk import RecoverySafety, SubmitTask
 from orbit.sdk.submission import default_timeout_ms, earlier_form
 from orbit.terminal.durations import Duration, in_words, milliseconds
+from orbit.terminal.options import F, option_group
 
 
 def _duration(least_ms: int, most_ms: int = DAY_MS) -> Duration:
@@ -61,22 +62,19 @@ _OPTIONS: Final = (
 
 def task_options(*, defaults: bool = True) -> Callable[[F], F]:
     """Add the options to a command. It passes their values to `task_members`."""
-
-    def add(command: F) -> F:
-        command = click.option(
-            "--label",
-            "labels",
-            multiple=True,
-            callback=_labels,
-            metavar="NAME=VALUE",
-            help="A label for the task and its events; at most 8.",
-        )(command)
-        for option, member, kind, default, text in reversed(_OPTIONS):
-            usual = default if defaults else None
-            command = click.option(option, member, type=kind, default=usual, show_default=True, help=text)(command)
-        return command
-
-    return add
+    options = (
+        click.option(option, member, type=kind, default=default if defaults else None, show_default=True, help=text)
+        for option, member, kind, default, text in _OPTIONS
+    )
+    label = click.option(
+        "--label",
+        "labels",
+        multiple=True,
+        callback=_labels,
+        metavar="NAME=VALUE",
+        help="A label for the task and its events; at most 8.",
+    )
+    return option_group(*options, label)
 
 
 def task_members(options: Mapping[str, Any]) -> dict[str, Any]:

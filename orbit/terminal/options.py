@@ -14,7 +14,6 @@ from orbit.terminal.durations import Duration
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Never
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
@@ -51,23 +50,31 @@ class Size(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no s
         return int(float(found[1]) * 1024 ** " KMG".index(found[2]))
 
 
-def processes_options(command: F) -> F:
-    """Add the options that `Registry.set_processes` takes."""
-    for option in (
-        click.option(
-            "--max-memory-per-child",
-            type=Size(),
-            help="Replace a child after the task in which its memory has exceeded this, such as 500M.",
-        ),
-        click.option("--max-tasks-per-child", type=click.IntRange(1), help="Replace a child after so many tasks."),
-        click.option(
-            "--processes/--threads",
-            default=None,
-            help="Run plain functions in child processes, which are killed at their time limit, or in threads.",
-        ),
-    ):
-        command = option(command)
-    return command
+def option_group(*options: Callable[..., Any]) -> Callable[[F], F]:
+    """Return one decorator that adds these options to a command, in this order."""
+
+    def add(command: F) -> F:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
+
+
+processes_options: Final = option_group(
+    click.option(
+        "--processes/--threads",
+        default=None,
+        help="Run plain functions in child processes, which are killed at their time limit, or in threads.",
+    ),
+    click.option("--max-tasks-per-child", type=click.IntRange(1), help="Replace a child after so many tasks."),
+    click.option(
+        "--max-memory-per-child",
+        type=Size(),
+        help="Replace a child after the task in which its memory has exceeded this, such as 500M.",
+    ),
+)
+"""The options that `Registry.set_processes` takes."""
 
 
 class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
@@ -82,14 +89,11 @@ class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 t
         try:
             address = parse_address(clean(self.name, value))
         except SettingsError as error:
-            return self._refuse(error.reason, param, ctx)
+            self.fail(error.reason, param, ctx)
         except ValueError as error:
-            return self._refuse(str(error), param, ctx)
+            self.fail(str(error), param, ctx)
         if param is None:
             return address
         given = GivenAddress(*address)
         given.source = f"{param.opts[0]} or {param.envvar}" if param.envvar else param.opts[0]
         return given
-
-    def _refuse(self, message: str, param: click.Parameter | None, ctx: click.Context | None) -> Never:
-        self.fail(message, param, ctx)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Any
 
 import alembic  # noqa: F401 - `migrate` imports it late, when the launcher could no longer name the missing extra
@@ -10,7 +9,6 @@ import click
 
 from orbit.runtime.output import write_lines
 from orbit.runtime.process.loop import run
-from orbit.runtime.settings import Environment
 from orbit.server.records.adopt import adopt as adopt_copy
 from orbit.server.records.migrate import migrate as bring_up_to_date
 from orbit.server.run import manage
@@ -41,7 +39,7 @@ def migrate(*, force: bool) -> None:
     Nodes can go on meanwhile, except those of 0.1.0: if one of them is seen, nothing is changed. A newer schema that is
     compatible stays as it is.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     with errors_end_the_command():
         run(check_server_of(dsn))
         bring_up_to_date(dsn, force=force, warn=lambda harm: click.echo(f"Warning: {harm}", err=True))
@@ -56,7 +54,7 @@ def adopt() -> None:
     Its tasks, schedules and subscriptions stay. Their application, namespace, environment and queue are named
     `embedded`; create credentials for these names. The account also needs DROP. You can interrupt this and repeat it.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     with errors_end_the_command():
         adopt_copy(manage.durable(dsn))
         write_lines("orbit_schema_adopted=true")
@@ -75,7 +73,7 @@ def bootstrap(*, output: Path, **given: Any) -> None:
     The application, namespace, environment and queue are created if they do not exist. Without further options, the
     credential only allows submitting, reading and cancelling tasks.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     hand_over(output, lambda: make_credential(manage.durable(dsn), **given))
 
 

@@ -19,7 +19,7 @@ from orbit.server.services import credentials, names
 from orbit.server.services.credentials import Credential, Scope
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.transaction import Transaction
 
@@ -68,24 +68,16 @@ def bootstrap(
     }
     access = (*_ALWAYS, *(one for option, wanted in options.items() if wanted for one in GRANTED_BY[option]))
     chosen = list(dict.fromkeys(permissions or access))
-    return run(_bootstrap(target, given, chosen, create_names=create_names))
-
-
-async def _bootstrap(
-    dsn: DSN, given: Mapping[str, str], permissions: Sequence[Permission], *, create_names: bool
-) -> dict[str, Any]:
     token = Secret.new()
 
     async def work(tx: Transaction) -> Credential:
         application = await names.application(tx, given["application"], create=create_names)
         namespace = await names.namespace(tx, given["namespace"], create=create_names)
         queue = await names.queue(tx, namespace.id, given["environment"], given["queue"], create=create_names)
-        scope = Scope(
-            application_id=application.id, namespace_id=namespace.id, queue_id=queue.id, permissions=permissions
-        )
+        scope = Scope(application_id=application.id, namespace_id=namespace.id, queue_id=queue.id, permissions=chosen)
         return await credentials.create(tx, scope, token)
 
-    return file_of(await administer(dsn, work), token)
+    return file_of(run(administer(target, work)), token)
 
 
 def file_of(credential: Credential, token: Secret) -> dict[str, Any]:
@@ -107,8 +99,7 @@ async def administer(dsn: DSN, work: Callable[[Transaction], Awaitable[T]]) -> T
 
     Raises migrate.UnknownSchema, the exceptions of `work` and the errors of `LanePool.run`.
     """
-    pool = LanePool(dsn, 1, name="admin")
-    try:
+    async with LanePool(dsn, 1, name="admin") as pool:
         await check_schema(pool)
         while True:
             try:
@@ -116,5 +107,3 @@ async def administer(dsn: DSN, work: Callable[[Transaction], Awaitable[T]]) -> T
             except names.Raced:
                 # Another process has created one of the names. Names are never deleted, so this loop always ends.
                 continue
-    finally:
-        await pool.close()

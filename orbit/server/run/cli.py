@@ -23,7 +23,7 @@ from orbit.runtime.monitor import CannotListen
 from orbit.runtime.output import OutputFailed, write_lines
 from orbit.runtime.process import systemd
 from orbit.runtime.process.loop import run
-from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.server.platform import Platform
 from orbit.server.records.migrate import UnknownSchema, check_schema
@@ -142,7 +142,7 @@ def serve(
     The page shows the tasks of all applications. With an address that other machines can reach, it needs a token in
     ORBIT_PAGE_TOKEN. It is the password in the browser.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     served = None if page is None else _page(page, dsn)
     limits = Limits(
         connections=max_connections,

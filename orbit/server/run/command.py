@@ -6,7 +6,7 @@ import json
 import os
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
@@ -17,16 +17,15 @@ from orbit.protocol.http.permissions import Permission
 from orbit.runtime.output import OutputFailed, write_lines
 from orbit.runtime.process.journal import as_error
 from orbit.runtime.process.lifetime import undone_by_signal
-from orbit.runtime.settings import SettingsError
+from orbit.runtime.settings import Environment, SettingsError
 from orbit.server.records.migrate import MigrationError, UnknownSchema
 from orbit.server.run.startup import UnfitServer
 from orbit.server.services.credentials import AlreadyRevoked, UnknownCredential
 from orbit.server.services.names import UnknownName
+from orbit.terminal.options import option_group
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-
-    from orbit.runtime.settings import Environment
 
 USAGE: Final = 2
 FAILURE: Final = 1
@@ -41,7 +40,7 @@ output_option: Final = click.option(
 _FILE_BYTES: Final = 4096
 """More than any credentials file needs."""
 
-_CREDENTIAL_OPTIONS: Final = (
+credential_options: Final = option_group(
     click.option("--application", required=True, help="The program that submits tasks or consumes events."),
     click.option("--namespace", required=True, help="The namespace of the queue and its subscriptions."),
     click.option("--environment", required=True, help="Such as development or production."),
@@ -63,10 +62,10 @@ _CREDENTIAL_OPTIONS: Final = (
     ),
     output_option,
 )
+"""The options for a new credential. The command passes them on to `bootstrap`."""
 
 SCOPE_EXAMPLE: Final = "--application shop --namespace default --environment production --queue orders"
 
-F = TypeVar("F", bound="Callable[..., Any]")
 
 _EXPECTED: Final = (
     *(DatabaseError, MigrationError, UnfitServer, UnknownSchema),
@@ -75,17 +74,10 @@ _EXPECTED: Final = (
 """Errors whose messages contain no secrets."""
 
 
-def credential_options(command: F) -> F:
-    """Add the options for a new credential. The command passes them on to `bootstrap`."""
-    for option in reversed(_CREDENTIAL_OPTIONS):
-        command = option(command)
-    return command
-
-
-def database(environment: Environment) -> DSN:
+def database() -> DSN:
     """Read the platform's DSN. Ends the command with 2 if it is missing or wrong."""
     try:
-        name = "ORBIT_MYSQL_DSN"
+        environment, name = Environment(os.environ), "ORBIT_MYSQL_DSN"
         return DSN.parse(environment.secret(name), source=name, again=environment.again(name))
     except (SettingsError, InvalidDSN) as error:
         fail(str(error), USAGE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -14,7 +13,6 @@ from orbit.protocol.json.values import Secret, parse_name
 from orbit.protocol.limits import Limits
 from orbit.runtime.output import write_lines
 from orbit.runtime.process.loop import run
-from orbit.runtime.settings import Environment
 from orbit.server.records.migrate import check_schema
 from orbit.server.run.bootstrap import administer, bootstrap, file_of
 from orbit.server.run.command import (
@@ -84,7 +82,7 @@ def create(*, output: Path, **given: Any) -> None:
 
     Like `orbit-admin bootstrap`, but a misspelled name is an error, and does not create anything.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     hand_over(output, lambda: bootstrap(durable(dsn), create_names=False, **given))
 
 
@@ -105,7 +103,7 @@ def rotate(credential_id: str, *, keep_old_for: timedelta | None, output: Path) 
     Both are valid now. Give the new file to all programs that use the old one. Then revoke the old
     one, unless you have used --keep-old-for.
     """
-    dsn = database(Environment(os.environ))
+    dsn = database()
     token = Secret.new()
 
     async def work(tx: Transaction) -> credential_service.Credential:
@@ -222,21 +220,18 @@ def prune(*, dry_run: bool) -> None:
     Only queues with `orbit-admin queue retention` lose tasks. You can interrupt this and repeat it.
     """
     with errors_end_the_command():
-        dsn = database(Environment(os.environ))
+        dsn = database()
         write_lines(*run(_prune(dsn if dry_run else durable(dsn), dry_run=dry_run)))
 
 
 async def _prune(dsn: DSN, *, dry_run: bool) -> list[str]:
-    pool = LanePool(dsn, 1, name="orbit-admin")
-    try:
+    async with LanePool(dsn, 1, name="orbit-admin") as pool:
         await check_schema(pool)
         found = retention.Retention(pool, Limits().transaction_s)
         if dry_run:
             return [f"queue_id={queue_id} removable={number}" for queue_id, number in (await found.count()).items()]
         await found.run_once()
         return [f"removed={found.removed['tasks']}"]
-    finally:
-        await pool.close()
 
 
 def durable(dsn: DSN) -> DSN:
@@ -246,11 +241,11 @@ def durable(dsn: DSN) -> DSN:
 
 
 def _change(work: Callable[[Transaction], Awaitable[T]]) -> T:
-    return run(administer(durable(database(Environment(os.environ))), work))
+    return run(administer(durable(database()), work))
 
 
 def _administer(work: Callable[[Transaction], Awaitable[T]]) -> T:
-    return run(administer(database(Environment(os.environ)), work))
+    return run(administer(database(), work))
 
 
 def _print_list(work: Callable[[Transaction], Awaitable[Sequence[Struct]]], *, as_json: bool) -> None:

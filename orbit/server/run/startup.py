@@ -34,11 +34,8 @@ async def check_server(pool: LanePool) -> None:
 
 async def check_server_of(dsn: DSN) -> None:
     """Call `check_server` with a new connection."""
-    pool = LanePool(dsn, 1, name="check")
-    try:
+    async with LanePool(dsn, 1, name="check") as pool:
         await check_server(pool)
-    finally:
-        await pool.close()
 
 
 async def check_embedded(pool: LanePool, *, waits: bool = False) -> str:
