@@ -18,6 +18,7 @@ from orbit.cli.watch import TASK_FIRST, check, show_result_option
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_time
 from orbit.protocol.json.values import parse_any_time, parse_time
+from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.sdk import OrbitClient, OrbitError, Task, TaskState
 from orbit.sdk.submission import TIMEOUT_MS, send_either
 from orbit.terminal.examples import examples
@@ -127,12 +128,8 @@ async def print_submitted(client: OrbitClient, task: Task, out: Printer, *, wait
         return
     later = "" if first in (UNSET, task.created_at) else f" to start at {first}"
     say(f"submitted {task.task_id}{later}; waiting until it is over")
-    explaining = asyncio.create_task(explain_wait(client, task))
-    try:
+    async with cancelled_at_exit(asyncio.create_task(explain_wait(client, task))):
         task = await client.task(task.task_id).wait()
-    finally:
-        explaining.cancel()
-        await asyncio.wait({explaining})
     out(task)
     check(task)
 

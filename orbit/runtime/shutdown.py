@@ -9,6 +9,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from orbit.runtime.process.lifetime import SIGNALS, NewSignals, TimeLimit, has_begun, overheard_signals, received
+from orbit.runtime.process.loop import cancelled_at_exit
 
 HARD_S: Final = 5.0
 """How long the process may take to stop after the second signal."""
@@ -41,12 +42,8 @@ class Shutdown:
         """Do the work, or cancel it if a signal comes first. Return whether it was done."""
         working = asyncio.create_task(work, name="start")
         waiting = asyncio.create_task(self.drain.wait(), name="start-signal")
-        try:
+        async with cancelled_at_exit(working, waiting):
             await asyncio.wait({working, waiting}, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in (working, waiting):
-                task.cancel()
-            await asyncio.wait({working, waiting})
         if working.cancelled():
             return False
         working.result()

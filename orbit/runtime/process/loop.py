@@ -1,9 +1,10 @@
-"""Run a program's coroutine, and do not wait without end for what is left of it."""
+"""Run a program's coroutine, and end the tasks that run beside it."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
 
 REST_S: Final = 2.0
@@ -30,6 +31,18 @@ def run(
             loop.run_until_complete(_end_rest())
         finally:
             loop.close()
+
+
+@asynccontextmanager
+async def cancelled_at_exit(*tasks: asyncio.Task[Any]) -> AsyncIterator[None]:
+    """However this context ends, cancel the tasks and wait for them. Unlike a TaskGroup, raise none of their errors."""
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
 
 
 async def _end_rest() -> None:

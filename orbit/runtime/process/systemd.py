@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
+from orbit.runtime.process.loop import cancelled_at_exit
+
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 ALIVE: Final = "WATCHDOG=1"
@@ -51,12 +53,8 @@ async def watched(
     tasks = [asyncio.create_task(_say_stopping(stopping, variables), name="systemd-stopping")]
     if (limit_s := watchdog_s(variables)) is not None:
         tasks.append(asyncio.create_task(_say_alive(limit_s / _PER_LIMIT, variables, stalled), name="systemd-watchdog"))
-    try:
+    async with cancelled_at_exit(*tasks):
         yield
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
 
 
 async def _say_stopping(stopping: asyncio.Event, variables: Mapping[str, str]) -> None:

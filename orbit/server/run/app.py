@@ -25,6 +25,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.schemas import events_schema, worker_schema
 from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
+from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.server.records.migrate import UnknownSchema, check_schema
 from orbit.server.run.sweep import Sweeper, forget, keep_sums
 from orbit.server.services.schedules.fire import keep_firing
@@ -100,9 +101,9 @@ async def ready(request: Request) -> Response:
 async def _lifespan(app: Starlette) -> AsyncIterator[None]:
     jobs = _start_jobs(app) if app.state.background else []
     try:
-        yield
+        async with cancelled_at_exit(*jobs):
+            yield
     finally:
-        await _end(*jobs)
         # The last commits can lease deliveries for sessions that have ended.
         commits = app.state.platform.commits
         await commits.drained()
@@ -121,13 +122,6 @@ def _start_jobs(app: Starlette) -> list[asyncio.Task[None]]:
     for job in jobs:
         job.add_done_callback(_note_end)
     return jobs
-
-
-async def _end(*tasks: asyncio.Task[None]) -> None:
-    for task in tasks:
-        task.cancel()
-    if tasks:
-        await asyncio.wait(tasks)
 
 
 def _note_end(task: asyncio.Task[None]) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import socket
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -24,7 +24,7 @@ from orbit.runtime import advice
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import log_info_as_debug
 from orbit.runtime.process.lifetime import FAILURE, exit_now
-from orbit.runtime.process.loop import run
+from orbit.runtime.process.loop import cancelled_at_exit, run
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, migrate
@@ -40,7 +40,7 @@ from orbit.server.services import embedded
 from orbit.server.wake import Wake
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import Callable
     from concurrent.futures import Future
 
     from orbit.protocol.embedded import Answer, Request, Serve
@@ -123,22 +123,12 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
             node.should_exit = True
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
-        with socket.socket(fileno=request.listener) as listening:
+        # The connections that a burst has left go back to the application, which has the same account. One more than
+        # usual stays for the lookout.
+        with socket.socket(fileno=request.listener) as listening, allowance.keeping_one_more():
             async with (
-                _closing_spare(allowance),
+                cancelled_at_exit(asyncio.create_task(allowance.close_spare(), name="spare connections")),
                 ForParent(app, dsn, allowance),
                 fence.raising(pool) if request.background else nullcontext(),
             ):
                 await node.serve(sockets=[listening])
-
-
-@asynccontextmanager
-async def _closing_spare(allowance: Allowance) -> AsyncIterator[None]:
-    """Give the connections that a burst has left back to the application, which has the same account."""
-    closing = asyncio.create_task(allowance.close_spare(), name="spare connections")
-    try:
-        with allowance.keeping_one_more():  # for the lookout
-            yield
-    finally:
-        closing.cancel()
-        await asyncio.wait([closing])
