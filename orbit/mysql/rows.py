@@ -207,10 +207,7 @@ def _choice(key: str, keys: Sequence[str], values: Sequence[str]) -> str:
 
 
 def _value(convert: Mapping[str, Callable[[Any], Any]], row: Row, name: str) -> str:
-    try:
-        value: Plain = row[name]
-    except KeyError:
-        raise TypeError(f"a row has no {name}") from None
+    value: Plain = row[name]
     return literal(convert[name](value) if name in convert else value)
 
 

@@ -141,12 +141,6 @@ def compile_statement(executable: Executable) -> Statement:
 
 def _statement(compiled: SQLCompiler) -> Statement:
     names = tuple(getattr(compiled, "positiontup", None) or ())
-    if not names:
-        return Statement(str(compiled))
-    return _with_binds(compiled, names)
-
-
-def _with_binds(compiled: SQLCompiler, names: tuple[str, ...]) -> Statement:
     text = str(compiled)
     constants: dict[str, Parameter] = {}
     converters: dict[str, Callable[[Any], Any]] = {}

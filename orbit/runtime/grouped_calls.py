@@ -73,10 +73,10 @@ class GroupedCalls(Generic[Q, A]):
             return await self._alone(question)
         return await self._join(question, size)
 
-    async def call_soon(self, question: Q, size: int = 0) -> A:
+    async def call_soon(self, question: Q) -> A:
         """Like `call`, but even the first one waits for those that are made in the same turn of the event loop."""
         asyncio.get_running_loop().call_soon(self._next)
-        return await self._join(question, size)
+        return await self._join(question, 0)
 
     async def _join(self, question: Q, size: int) -> A:
         one: _Waiting[Q, A] = _Waiting(question, size, asyncio.get_running_loop().create_future(), copy_context())

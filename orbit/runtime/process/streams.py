@@ -53,7 +53,10 @@ class Background(io.RawIOBase):
         self._direct = False
         self.lost: Callable[[int], str] = "{} lines were lost because nobody read them".format
         """Returns the line about lost text."""
-        self._start()
+        # SimpleQueue is safe in signal handlers, unlike a lock or a Queue.
+        self._waiting: SimpleQueue[bytes | SimpleQueue[None]] = SimpleQueue()
+        self._dropped: SimpleQueue[None] = SimpleQueue()
+        start_thread(self._run)
         os.register_at_fork(after_in_child=self._forked)
 
     def fileno(self) -> int:
@@ -88,12 +91,6 @@ class Background(io.RawIOBase):
             self._waiting.put(written)
             with suppress(Empty):
                 written.get(timeout=within_s)
-
-    def _start(self) -> None:
-        # SimpleQueue is safe in signal handlers, unlike a lock or a Queue.
-        self._waiting: SimpleQueue[bytes | SimpleQueue[None]] = SimpleQueue()
-        self._dropped: SimpleQueue[None] = SimpleQueue()
-        start_thread(self._run)
 
     def _forked(self) -> None:
         self._direct = True

@@ -146,11 +146,11 @@ async def keep_sums(platform: Platform) -> None:
             _log.warning("counting of ended tasks failed", **log_fields(error))
 
 
-async def forget(retention: Retention, *, every_s: float = FORGET_EVERY_S) -> None:
+async def forget(retention: Retention) -> None:
     """Remove what queues do not keep any longer, about once an hour, until cancelled. Safe to cancel."""
     while True:
         # Spread the nodes, and do nothing at the start, when a node has other things to do.
-        await asyncio.sleep((0.5 + random.random()) * every_s)  # noqa: S311 - spreads passes, guards nothing
+        await asyncio.sleep((0.5 + random.random()) * FORGET_EVERY_S)  # noqa: S311 - spreads passes, guards nothing
         before = retention.removed.total()
         try:
             await retention.run_once()

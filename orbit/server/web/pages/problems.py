@@ -80,17 +80,18 @@ def _tasks(queues: Sequence[QueueDepth]) -> Iterator[Problem]:
         count = sum(one.to_review for one in review)
         yield Problem(
             title="A task needs a review" if count == 1 else f"{count:,} tasks need a review",
-            advice=f"{_where([one.name for one in review])}. Nobody knows whether the work was done, so Orbit does"
+            advice=f"In {_list([one.name for one in review])}. Nobody knows whether the work was done, so Orbit does"
             " not repeat it. A person must decide; see docs/recovery.md.",
             section="OrbitTasksNeedReview",
             urgent=True,
             link=f"find?id={review[0].queue_id}&state={TaskState.NEEDS_REVIEW}",
         )
-    waiting = sorted((one for one in queues if one.waiting_s > WAIT_S and not one.paused), key=_wait, reverse=True)
+    waiting = [queue for queue in queues if queue.waiting_s > WAIT_S and not queue.paused]
+    waiting.sort(key=lambda queue: queue.waiting_s, reverse=True)
     if waiting:
         yield Problem(
             title=f"Tasks wait for up to {span(waiting[0].waiting_s)}",
-            advice=f"{_where([one.name for one in waiting])}. Check that workers run which have the handlers of these"
+            advice=f"In {_list([one.name for one in waiting])}. Check that workers run which have the handlers of these"
             " tasks, and that no limit of the queue is in the way. If all workers are busy, start more.",
             section="OrbitTasksWait",
             link=f"find?id={waiting[0].queue_id}&state={TaskState.WAITING}",
@@ -109,7 +110,8 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
             urgent=True,
             link=f"find?id={expired[0].subscription_id}",
         )
-    late = sorted((one for one in subscriptions if one.enabled and one.pending_s > WAIT_S), key=_pending, reverse=True)
+    late = [depth for depth in subscriptions if depth.enabled and depth.pending_s > WAIT_S]
+    late.sort(key=lambda depth: depth.pending_s, reverse=True)
     if late:
         yield Problem(
             title=f"Events wait for up to {span(late[0].pending_s)}",
@@ -123,18 +125,6 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
 def _name(subscription: SubscriptionDepth) -> str:
     receiver, application = subscription.receiver, subscription.application
     return application if receiver is None else f"{receiver} of {application}"
-
-
-def _wait(queue: QueueDepth) -> float:
-    return queue.waiting_s
-
-
-def _pending(subscription: SubscriptionDepth) -> float:
-    return subscription.pending_s
-
-
-def _where(names: Sequence[str]) -> str:
-    return f"In {_list(names)}"
 
 
 def _list(names: Sequence[str]) -> str:
