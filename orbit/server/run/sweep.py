@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.runtime.logs import get_logger
-from orbit.runtime.signals import Signal
 from orbit.server.decide.delivery import Step, lease_over
 from orbit.server.lookout import Lookout, News
 from orbit.server.records import deliveries as sql
@@ -35,7 +34,7 @@ _log = get_logger(__name__)
 
 
 class Sweeper:
-    """One node's sweeper. `swept` fires after each pass with its `count`, and `last_pass` is its time, or 0.
+    """One node's sweeper. `last_pass` is the time of its last successful pass, or 0.
 
     Each pass begins with the query of `lookout`, and usually ends there, because nothing has expired. The pause between
     passes is `Limits.node_poll_s`, or twice as long if no task and no delivery waits. While other nodes are running, it
@@ -51,7 +50,6 @@ class Sweeper:
         self._lookout = Lookout(platform)
         self._news = News()
         self._swept_at = 0.0  # when the last pass with something to do began, on the loop's clock
-        self.swept = Signal("swept")
         self.last_pass = 0.0
         self.retention = Retention(platform.pool, platform.limits.transaction_s, platform.tally.removed)
 
@@ -65,7 +63,7 @@ class Sweeper:
     async def _run(self) -> None:
         while True:
             try:
-                count = await self.pass_once()
+                await self.pass_once()
             except DatabaseError as error:
                 # Log only once for each outage, because there are several passes each second.
                 if not self._failing:
@@ -76,7 +74,6 @@ class Sweeper:
                     _log.info("sweeper works again")
                 self._failing = False
                 self.last_pass = time.time()
-                self.swept.fire(count=count)
             await asyncio.sleep(min(self._pause_s(), self._until_delivery_s()))
 
     def _pause_s(self) -> float:

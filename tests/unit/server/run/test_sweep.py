@@ -31,11 +31,13 @@ class Scripted(Sweeper):
         pool = LanePool(DSN.parse("mysql://nobody:none@127.0.0.1:1/none"), 1, name="unused")
         super().__init__(Platform(pool, Wake(), limits), draw=draw)
         self.outcomes: Iterator[int | DatabaseError] = iter(outcomes)
+        self.counts: asyncio.Queue[int] = asyncio.Queue()
 
     async def pass_once(self) -> int:
         outcome = next(self.outcomes)
         if isinstance(outcome, DatabaseError):
             raise outcome
+        self.counts.put_nowait(outcome)
         return outcome
 
 
@@ -43,11 +45,11 @@ async def test_an_outage_is_told_once_and_so_is_its_end() -> None:
     gone = NotCommitted(2013, Kind.RECONNECT, Stage.WORKING)
     outcomes: list[int | DatabaseError] = [1, gone, CommitUnconfirmed(2013, 7), gone, 2, 3, gone, 4]
     sweeper = Scripted(outcomes, lambda: 0.0, Limits(node_poll_s=0.001))
-    sweeper.swept.listen()
 
     with capture_logs() as logs:
         running = asyncio.create_task(sweeper.run())
-        counts = [(await sweeper.swept.wait(DEADLINE_S))["count"] for _ in range(4)]
+        async with asyncio.timeout(DEADLINE_S):
+            counts = [await sweeper.counts.get() for _ in range(4)]
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
