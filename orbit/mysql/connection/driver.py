@@ -11,21 +11,45 @@ Nothing is sent before the previous request is answered. MySQL would accept that
 from __future__ import annotations
 
 import asyncio
+import getpass
 import itertools
+import os
 import socket
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, cast
 
 from pymysql.constants import CLIENT, COMMAND, CR, SERVER_STATUS
 from pymysql.err import Error, InternalError, OperationalError
 from pymysql.protocol import MysqlPacket
 
-from orbit.mysql.connection.account import user_named
 from orbit.mysql.connection.results import decoder_of, describe, read_row
 from orbit.mysql.connection.session import Application
 from orbit.network.connect import connect
 
-with user_named():
+_USER_VARIABLE: Final = "LOGNAME"
+
+
+@contextmanager
+def _user_named() -> Iterator[None]:
+    """Give the process a user name while aiomysql is imported. In a container, it often has none.
+
+    aiomysql then asks for the name, although every DSN has a user. If neither passwd nor a variable has the name,
+    Python 3.13 answers with an OSError, which aiomysql does not expect.
+    """
+    try:
+        getpass.getuser()
+    except (KeyError, OSError):
+        os.environ[_USER_VARIABLE] = "unknown"
+        try:
+            yield
+        finally:
+            del os.environ[_USER_VARIABLE]
+    else:
+        yield
+
+
+with _user_named():
     import aiomysql
     from aiomysql.connection import EOFPacketWrapper, MySQLResult, _open_connection, _open_unix_connection
 

@@ -208,7 +208,7 @@ subscriptions: Final = Table(
     time_column("created_at"),
     time_column("updated_at"),
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
-    Column("earlier_names", Text),  # separated by single blanks; see `decide.binding`
+    Column("earlier_names", Text),  # separated by single blanks; see `decide.subscription`
     Index("ix_subscriptions_queue", "queue_id"),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
     **OPTIONS,

@@ -6,11 +6,13 @@ import asyncio
 import logging
 import os
 import socket
-from contextlib import nullcontext
+import threading
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import uvloop
 
 from orbit.mysql.allowance import Allowance
@@ -18,7 +20,7 @@ from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
-from orbit.protocol.embedded import RESTORED, Done, Failed, Migrate
+from orbit.protocol.embedded import RESTORED, CurrentDSN, Done, Failed, Migrate
 from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.garbage import collect_less_often
@@ -30,7 +32,6 @@ from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
-from orbit.server.run.embedded_login import ParentLogins
 from orbit.server.run.embedded_monitor import ForParent
 from orbit.server.run.fence import Fence, refuse_load
 from orbit.server.run.lease import limits_for
@@ -64,13 +65,31 @@ _ROUTINE: Final = (
 _EXPECTED: Final = (DatabaseError, MigrationError, UnfitServer, UnknownSchema, embedded.NotInstalled)
 
 
+class _ParentLogins:
+    """Asks the parent how to log in to MySQL, before each new connection. Any thread can use it."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._link = socket.socket(fileno=descriptor)
+        self._link.setblocking(True)
+        self._lines = self._link.makefile("rb")
+        self._turn = threading.Lock()
+
+    def ask(self) -> str:
+        """Return the DSN with its present password. This blocks until the parent answers. Raises ValueError."""
+        with self._turn, suppress(OSError):
+            self._link.sendall(b"\n")
+            if (line := self._lines.readline()).endswith(b"\n"):
+                return msgspec.json.decode(line, type=CurrentDSN).text
+        raise ValueError("the node's parent has ended")
+
+
 def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Future[None]) -> int:
     """Do what the parent has asked for, answer once, and return the exit code."""
     try:
         environment, name = Environment(os.environ), request.dsn_variable
         dsn = DSN.parse(environment.secret(name), source=name, again=environment.again(name))
         if request.logins is not None:
-            dsn = dsn.following(ParentLogins(request.logins).ask, "the node's parent")
+            dsn = dsn.following(_ParentLogins(request.logins).ask, "the node's parent")
         if isinstance(request, Migrate):
             answer(Done(_migrate(dsn, check=request.check)))
         else:

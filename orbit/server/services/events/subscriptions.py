@@ -13,8 +13,7 @@ import msgspec
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import Binding, CreateSubscription, EventType, Subscription, SubscriptionPage
 from orbit.protocol.json.values import format_time, new_id
-from orbit.server.decide.binding import earlier_names, may_bind
-from orbit.server.decide.subscription import digest, earlier_digests
+from orbit.server.decide.subscription import digest, earlier_digests, earlier_names, may_bind
 from orbit.server.records import names, queues
 from orbit.server.records import subscriptions as sql
 from orbit.server.records.subscriptions import SubscriptionRow

@@ -1,4 +1,4 @@
-"""List a queue's tasks by state or key, and the events and manual changes of a task."""
+"""List a queue's tasks by state or key, and the attempts, events and manual changes of a task."""
 
 from __future__ import annotations
 
@@ -9,16 +9,20 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import UNSET, Raw
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
+from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary, Uncommitted
+from orbit.protocol.json.values import format_time
+from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.decide.recovery import RETRIED
 from orbit.server.records import audit, causes, due, history, uncommitted, workers
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
-from orbit.server.services.responses import named, page_of, shown
+from orbit.server.services.responses import fitting, named, page_of, shown
 from orbit.server.services.tasks import read as task_service
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.causes import TaskCauses
@@ -90,6 +94,49 @@ async def count_causes(platform: Platform, caller: Caller) -> TaskCauses:
 async def count_due(platform: Platform, caller: Caller) -> DueTasks:
     """Count the tasks that a worker on the caller's queue could take now. Safe to cancel."""
     return await platform.read(lambda tx: due.count(tx, caller.queue_id))
+
+
+async def list_attempts(platform: Platform, caller: Caller, task_id: str, after: str | None, limit: int) -> AttemptPage:
+    """Return one page of a task's attempts, oldest first, with at most `limit` attempts and `Limits.history_bytes`.
+
+    `after` is the `next` of the previous page. The caller's permission was already checked. Raises ApiError NOT_FOUND
+    or PERMISSION_DENIED, and InvalidValue for an invalid `after`. Safe to cancel.
+    """
+
+    async def work(tx: Transaction) -> AttemptPage:
+        await task_service.check_owner(tx, caller, task_id)
+        start = 0
+        if after is not None:
+            place = await tx.fetch_one(history.PLACE, {"attempt_id": after, "task_id": task_id})
+            if place is None:
+                raise InvalidValue("after", "must be the next of a page of this task")
+            start = place[0]
+        sizes = await tx.fetch(history.SIZES, {"task_id": task_id, "after": start, "page": limit + 1})
+        count = fitting((size for _, size in sizes[:limit]), platform.limits.history_bytes)
+        chosen, more = page_of([attempt_id for attempt_id, _ in sizes], count, str)
+        if not chosen:
+            return AttemptPage(attempts=[])
+        rows = await tx.fetch(history.ATTEMPTS, {"attempt_ids": chosen})
+        reports = await tx.fetch(history.EVIDENCE, {"attempt_ids": chosen, "shown": platform.limits.evidence_shown})
+        late = named(history.EVIDENCE_COLUMNS, reports)
+        return AttemptPage(
+            attempts=[_attempt_record(row, late) for row in named(history.ATTEMPT_COLUMNS, rows)], next=more
+        )
+
+    return await platform.read(work)
+
+
+def _attempt_record(row: dict[str, Any], reports: Iterable[dict[str, Any]]) -> AttemptRecord:
+    late = [report for report in reports if report["attempt_id"] == row["attempt_id"]]
+    total = late[0]["total"] if late else 0
+    return shown(
+        AttemptRecord,
+        row,
+        # An attempt that has ended has no lease, even if the time in the row has not passed yet.
+        lease_until=UNSET if row["state"] == AttemptState.ENDED else format_time(row["lease_until"]),
+        evidence=[shown(EvidenceRecord, report) for report in late],
+        evidence_count=UNSET if total == len(late) else total,
+    )
 
 
 async def list_events(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> EventPage:

@@ -6,6 +6,7 @@ caller has the permission.
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -27,13 +28,13 @@ from orbit.server.services.access import Caller, require
 from orbit.server.web import documents
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import error_response, json_response, refusal
-from orbit.server.web.http import body
 
 if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
     from orbit.protocol.json.strict import Value
+    from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
 
 _log = get_logger(__name__)
@@ -240,13 +241,13 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
         limits = platform.limits
         max_bytes = limits.batch_body_bytes if endpoint.batch else limits.request_body_bytes
         begun = time.monotonic()
-        data = await body.read(request, limits, max_bytes)
+        data = await _read_body(request, limits, max_bytes)
         if time.monotonic() - begun > _SLOW_BODY_S:
             await authenticate()
         if not data and endpoint.body_optional:
             data = b"{}"
         else:
-            body.check_type(request)
+            _check_type(request)
         content, document = await documents.parse(data, endpoint.entries or endpoint.request, limits)
     given = await endpoint.handler(
         Call(
@@ -287,3 +288,39 @@ def _query(endpoint: Endpoint, request: Request) -> dict[str, Any]:
             raise InvalidValue("query", "has an unknown parameter, or the same one twice")
         found[name] = known[name].parse(value)
     return found
+
+
+async def _read_body(request: Request, limits: Limits, max_bytes: int) -> bytes:
+    """Read the whole body, within `Limits.read_idle_s`. Safe to cancel.
+
+    Raises ApiError: PAYLOAD_TOO_LARGE as soon as the announced or the real size is too large, and REQUEST_TIMEOUT if
+    the body does not arrive in time.
+    """
+    announced = request.headers.get("content-length", "")
+    if announced.isdecimal() and int(announced[:20]) > max_bytes:
+        raise _too_large(max_bytes)
+    chunks: list[bytes] = []
+    size = 0
+    try:
+        async with asyncio.timeout(limits.read_idle_s):
+            async for chunk in request.stream():
+                size += len(chunk)
+                if size > max_bytes:
+                    raise _too_large(max_bytes)
+                chunks.append(chunk)
+    except TimeoutError:
+        raise ApiError(ErrorCode.REQUEST_TIMEOUT, "the body did not arrive in time") from None
+    return b"".join(chunks)
+
+
+def _check_type(request: Request) -> None:
+    """Raise ApiError UNSUPPORTED_MEDIA_TYPE if the headers do not announce uncompressed JSON in UTF-8."""
+    media_type, *parameters = (part.strip().lower() for part in request.headers.get("content-type", "").split(";"))
+    as_utf8 = all(parameter in {"charset=utf-8", 'charset="utf-8"', ""} for parameter in parameters)
+    plain = request.headers.get("content-encoding", "identity").lower() == "identity"
+    if media_type != "application/json" or not as_utf8 or not plain:
+        raise ApiError(ErrorCode.UNSUPPORTED_MEDIA_TYPE, "the body must be application/json in UTF-8, not compressed")
+
+
+def _too_large(max_bytes: int) -> ApiError:
+    return ApiError(ErrorCode.PAYLOAD_TOO_LARGE, f"the body must not exceed {max_bytes} bytes")

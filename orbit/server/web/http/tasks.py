@@ -27,7 +27,7 @@ from orbit.protocol.json.values import parse_counter, parse_key, parse_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
-from orbit.server.services.tasks import cancel, celery, history, listing, read, recovery, search, submit
+from orbit.server.services.tasks import cancel, celery, listing, read, recovery, search, submit
 from orbit.server.web.http.batch import BATCH
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, paging, place
@@ -189,7 +189,7 @@ TASKS: Final = (
         name="listAttempts",
         summary="List a task's attempts with their reports, oldest first.",
         permission=Permission.TASKS_READ,
-        handler=lambda call: history.list_attempts(call.platform, call.caller, call.id, *place(call, None)),
+        handler=lambda call: listing.list_attempts(call.platform, call.caller, call.id, *place(call, None)),
         response=AttemptPage,
         query=PAGING,
     ),
