@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from orbit.mysql.statement import with_names
 from orbit.protocol.celery import ANNOUNCEMENTS
+from orbit.protocol.http import due
 from orbit.protocol.http.search import COUNTED, KindFigures, PeriodFigures, TaskFigures
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.dispatch import PRIORITY_MAX
-from orbit.server.records import causes, due, sums
+from orbit.server.records import causes, sums
 from orbit.server.records.schedules import CLOCK
 from orbit.server.records.tables import task_sums, tasks
 
@@ -24,13 +25,26 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
+_KINDS_MOST: Final = 1000
 _KIND: Final = ("handler", "handler_version", "payload_version")
 _IN_QUEUE: Final = f"FROM {tasks} FORCE INDEX (ix_tasks_dispatch) WHERE queue_id = $queue_id"
-_OF_KIND: Final = f"SELECT available_at {_IN_QUEUE} AND state = 'WAITING' AND " + " AND ".join(
-    f"{name} = ${name}" for name in _KIND
-)
+_WAITING: Final = f"{_IN_QUEUE} AND state = 'WAITING'"
+_OF_KIND: Final = f"SELECT available_at {_WAITING} AND " + " AND ".join(f"{name} = ${name}" for name in _KIND)
+# With constants for all columns before the time, MySQL skips the tasks on its other side, unless they have a key.
 _WITHOUT_KEY: Final = f"{_OF_KIND} AND concurrency_key IS NULL AND priority IN {tuple(range(PRIORITY_MAX + 1))}"
 
+KINDS: Final = with_names(
+    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ DISTINCT queue_id, state, {', '.join(_KIND)}"
+    f" {_WAITING} LIMIT {_KINDS_MOST}"
+)
+DUE: Final = with_names(
+    f"""
+    SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*) FROM (
+        ({_WITHOUT_KEY} AND available_at <= $now LIMIT {due.COUNTED})
+        UNION ALL ({_OF_KIND} AND concurrency_key IS NOT NULL LIMIT {due.COUNTED})
+    ) AS found WHERE available_at <= $now
+    """
+)
 WAITING: Final = with_names(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), COALESCE(SUM(available_at > $now), 0), MIN(available_at) FROM (
@@ -67,7 +81,7 @@ async def read(tx: Transaction, queue_id: str, application_id: str) -> TaskFigur
     """Read the figures, with one statement for each kind that has waiting tasks."""
     ((now,),) = await tx.fetch(CLOCK)
     kinds: dict[tuple[str, ...], KindFigures] = {}
-    waiting = [dict(zip(_KIND, row[2:], strict=True)) for row in await tx.fetch(due.KINDS, {"queue_id": queue_id})]
+    waiting = await _waiting_kinds(tx, queue_id)
     asked = [(WAITING, {"queue_id": queue_id, "now": now, **kind}) for kind in waiting]
     for kind, answer in zip(waiting, await tx.together(*asked) if asked else [], strict=True):
         ((count, delayed, first),) = answer.rows
@@ -87,6 +101,21 @@ async def read(tx: Transaction, queue_id: str, application_id: str) -> TaskFigur
     hour, day = (_periods(window, now, [*summed[window], *rest]) for window in ("hour", "day"))
     failed = await causes.count(tx, queue_id, application_id, only_open=True)
     return TaskFigures(kinds=list(kinds.values()), hour=hour, day=day, causes=failed)
+
+
+async def count_due(tx: Transaction, queue_id: str) -> due.DueTasks:
+    """Count the tasks that a worker could take now, with one statement for each kind. It only reads an index."""
+    ((now,),) = await tx.fetch(CLOCK)
+    kinds = []
+    for kind in await _waiting_kinds(tx, queue_id):
+        ((number,),) = await tx.fetch(DUE, {"queue_id": queue_id, "now": now, **kind})
+        if number:
+            kinds.append(due.DueCount(**kind, count=min(number, due.COUNTED)))
+    return due.DueTasks(kinds=kinds)
+
+
+async def _waiting_kinds(tx: Transaction, queue_id: str) -> list[dict[str, Any]]:
+    return [dict(zip(_KIND, row[2:], strict=True)) for row in await tx.fetch(KINDS, {"queue_id": queue_id})]
 
 
 async def _summed(tx: Transaction, queue_id: str, window: str, now: datetime) -> list[_Ended]:

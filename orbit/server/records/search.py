@@ -17,7 +17,7 @@ from orbit.mysql.statement import with_names
 from orbit.protocol.celery import ANNOUNCEMENTS, CONTINUED, HANDED_BACK, PAYLOAD_VERSION, WITH_END
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
-from orbit.server.records import due
+from orbit.server.records import figures
 from orbit.server.records.tables import audit, deliveries, events, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ OF_HANDLERS: Final = with_names(
     _ALL_IDS.format(f"{_OF_HANDLERS} AND ($any_version OR handler_version IN ($versions)) {_ENOUGH}")
 )
 _OF_KINDS: Final = f"{_OF_HANDLERS} AND handler_version IN ($versions) AND payload_version IN ($payload_versions)"
-# As in `due`, constants for all columns before the time let MySQL skip the tasks on the other side of it.
+# As in `figures`, constants for all columns before the time let MySQL skip the tasks on the other side of it.
 WAITING: Final = {
     is_delayed: with_names(
         _ALL_IDS.format(
@@ -167,7 +167,7 @@ async def _candidates(tx: Transaction, state: str, values: Mapping[str, Any]) ->
         return None if values["any_handler"] else await _ids(tx, OF_HANDLERS, values)
     kinds = [
         (handler, version, payload_version)
-        for *_, handler, version, payload_version in await tx.fetch(due.KINDS, {"queue_id": values["queue_id"]})
+        for *_, handler, version, payload_version in await tx.fetch(figures.KINDS, {"queue_id": values["queue_id"]})
         if (values["any_handler"] or handler in values["handlers"])
         and (values["any_version"] or version in values["versions"])
         and (values["announcements"] or handler not in ANNOUNCEMENTS)

@@ -14,7 +14,7 @@ from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary, Uncommit
 from orbit.protocol.json.values import format_time
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.decide.recovery import RETRIED
-from orbit.server.records import audit, causes, due, history, uncommitted, workers
+from orbit.server.records import audit, causes, figures, history, uncommitted, workers
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
 from orbit.server.services.responses import fitting, named, page_of, shown
@@ -93,7 +93,7 @@ async def count_causes(platform: Platform, caller: Caller) -> TaskCauses:
 
 async def count_due(platform: Platform, caller: Caller) -> DueTasks:
     """Count the tasks that a worker on the caller's queue could take now. Safe to cancel."""
-    return await platform.read(lambda tx: due.count(tx, caller.queue_id))
+    return await platform.read(lambda tx: figures.count_due(tx, caller.queue_id))
 
 
 async def list_attempts(platform: Platform, caller: Caller, task_id: str, after: str | None, limit: int) -> AttemptPage:

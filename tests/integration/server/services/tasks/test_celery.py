@@ -11,7 +11,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.celery_names import name_of
 from orbit.sdk import OrbitClient, TaskState
 from orbit.sdk.task_ids import find_task
-from orbit.server.records import celery, due
+from orbit.server.records import celery, figures
 from orbit.server.records.layout import VERSION_TABLE
 from orbit.server.records.migrate import migrate
 from orbit.server.records.tables import tasks
@@ -115,4 +115,4 @@ async def test_both_use_their_indexes(client, credentials, platform_dsn):
 
     async with LanePool(platform_dsn, 1, name="plans") as pool:
         assert f"Index lookup on {tasks} using ix_tasks_label_id" in await plan(celery.BY_INDEX)
-        assert (await plan(due.COUNT)).count("Covering index range scan") == 2
+        assert (await plan(figures.DUE)).count("Covering index range scan") == 2
