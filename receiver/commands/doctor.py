@@ -35,7 +35,7 @@ from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
-from receiver.repair.prune.needs import lacks
+from receiver.repair.prune.needs import advice_to_grant, lacks
 from receiver.restore.fence import CREATE, UNFENCED
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
@@ -59,7 +59,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
-_ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 
 
@@ -315,8 +314,7 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
         with suppress(DatabaseError):
-            ((database, account),) = await lane.read(lambda tx: tx.fetch(_ACCOUNT), budget_s=CALL_S)
-            return advice.grant(database, account)
+            return await advice_to_grant(lane, "SELECT, INSERT, UPDATE")
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
     # The message already says what to do if there is no connection.

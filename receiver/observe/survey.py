@@ -145,20 +145,26 @@ async def survey(
         lost_tasks=None if isinstance(lost, str) else lost.tasks,
         **signs,
     )
-    answers = {"receiver": instance, "missing events": loss, "lost tasks": lost}
-    silent = [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
+    silent = _unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
     if "missing_unknown" in found:
         silent.append(f"missing events: {found['missing_unknown']}")
     found |= coverage
     if (outbox := signs.get("outbox")) is not None:
         behind_s = round(outbox.behind_s, 1)
         found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
-        if outbox.changed.keys:
-            found["outbox_changed_keys"] = outbox.changed.keys
+        found |= _not_empty(outbox_changed_keys=outbox.changed.keys)
         if not isinstance(lost, str):
-            found |= _lost_fields(lost)
+            found |= _not_empty(
+                outbox_lost_at_least=len(lost.tasks.keys),
+                outbox_not_compared_until=lost.since and format_time(lost.since),
+                outbox_lost_unknown=lost.unfinished and as_typed(lost.unfinished),
+            )
     if (flows := signs.get("flows")) is not None:
-        found |= _flow_fields(flows)
+        found["flows_waiting"] = flows.waiting
+        found |= _not_empty(
+            flows=[fields_of(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
+            notes=[as_typed(note) for note in failed_chords(flows)],
+        )
     surveyed = Survey(found, wrong, silent)
     # After a restore, the repair can bring back the tasks of a flow, so nobody should be advised to give that up.
     needs_repair = signs.get("paused") or found.get("missing_at_least") or found.get("outbox_lost_at_least")
@@ -170,36 +176,32 @@ async def survey(
         stalls = await StallCheck(client, lanes, settings.subscription_id, most=most).run(min(compare_s, SEARCH_S))
     internal = await answered(failing_internal_tasks(client, settings.subscription_id))
     cancelled = await answered(cancelled_chords(client, lanes, settings.subscription_id))
-    return _with_cancelled_chords(_with_internal_tasks(_with_stalls(surveyed, stalls), internal), cancelled)
+    return _with_stalls(surveyed, stalls, internal, cancelled)
 
 
-def _with_stalls(surveyed: Survey, stalls: Stalls) -> Survey:
+def _with_stalls(
+    surveyed: Survey, stalls: Stalls, internal: list[Failing] | str, cancelled: list[Cancelled] | str
+) -> Survey:
     found = list(stall_problems(stalls))
-    fields = {
-        "flows_stalled": [fields_of(stalled.flow) for stalled in stalls.stalled],
-        "flows_unchecked": stalls.unchecked,
-    }
-    return surveyed._replace(
-        fields=surveyed.fields | {name: value for name, value in fields.items() if value},
-        problems=[*surveyed.problems, *(problem for problem in found if problem.urgent)],
-        warnings=[problem for problem in found if not problem.urgent],
-    )
+    wrong = [*surveyed.problems, *(problem for problem in found if problem.urgent)]
+    notes = list(surveyed.fields.get("notes", ()))
+    if not isinstance(internal, str):
+        notes += [as_typed(internal_note(task)) for task in internal if task.is_over]
+        wrong += [internal_problem(task) for task in internal if not task.is_over]
+    if not isinstance(cancelled, str):
+        wrong += map(cancelled_problem, cancelled)
+    stalled = [fields_of(stall.flow) for stall in stalls.stalled]
+    fields = surveyed.fields | _not_empty(flows_stalled=stalled, flows_unchecked=stalls.unchecked, notes=notes)
+    silent = surveyed.silent + _unanswered({"internal tasks": internal, "cancelled chords": cancelled})
+    return Survey(fields, wrong, silent, [problem for problem in found if not problem.urgent])
 
 
-def _with_internal_tasks(surveyed: Survey, failing: Sequence[Failing] | str) -> Survey:
-    if isinstance(failing, str):
-        return surveyed._replace(silent=[*surveyed.silent, f"internal tasks: {failing}"])
-    notes = [*surveyed.fields.get("notes", ()), *(as_typed(internal_note(task)) for task in failing if task.is_over)]
-    return surveyed._replace(
-        fields=surveyed.fields | ({"notes": notes} if notes else {}),
-        problems=[*surveyed.problems, *(internal_problem(task) for task in failing if not task.is_over)],
-    )
+def _unanswered(answers: dict[str, object]) -> list[str]:
+    return [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
 
 
-def _with_cancelled_chords(surveyed: Survey, chords: Sequence[Cancelled] | str) -> Survey:
-    if isinstance(chords, str):
-        return surveyed._replace(silent=[*surveyed.silent, f"cancelled chords: {chords}"])
-    return surveyed._replace(problems=[*surveyed.problems, *map(cancelled_problem, chords)])
+def _not_empty(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
@@ -212,28 +214,7 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
     found["behind_s"] = round(backlog.behind_s, 1)
     found["failing"] = max(backlog.failing.total(), quarantined)
     found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
-    if backlog.uncounted:
-        found["failing_uncounted"] = backlog.uncounted
-    return found
-
-
-def _flow_fields(flows: Overview) -> dict[str, Any]:
-    """Return how many flows just wait, and those that cannot go on. A chord that has failed is only noted."""
-    fields = {
-        "flows": [fields_of(one) for one in (*flows.held, *flows.lost, *flows.failed)],
-        "notes": [as_typed(one) for one in failed_chords(flows)],
-    }
-    return {"flows_waiting": flows.waiting} | {name: value for name, value in fields.items() if value}
-
-
-def _lost_fields(lost: LatestLost) -> dict[str, Any]:
-    """Return how many tasks Orbit has lost, and what was not compared. Fields with nothing to say are left out."""
-    fields = {
-        "outbox_lost_at_least": len(lost.tasks.keys),
-        "outbox_not_compared_until": lost.since and format_time(lost.since),
-        "outbox_lost_unknown": lost.unfinished and as_typed(lost.unfinished),
-    }
-    return {name: value for name, value in fields.items() if value}
+    return found | _not_empty(failing_uncounted=backlog.uncounted)
 
 
 async def answered(asking: Coroutine[Any, Any, T]) -> T | str:

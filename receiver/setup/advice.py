@@ -49,12 +49,6 @@ def for_subscription(error: Exception) -> str:
     return "correct what the message names; `receiver init --subscribe` prints the right subscription"
 
 
-def grant(database: str, account: str) -> str:
-    """Return the advice for an account that lacks a privilege. `account` is the value of CURRENT_USER()."""
-    database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
-    return f"as an administrator, run: GRANT SELECT, INSERT, UPDATE ON {database}.* TO {user}@{host}"
-
-
 def too_much(grants: Iterable[str], database: str) -> list[str]:
     """Return the privileges of TOO_MUCH that these lines of SHOW GRANTS give for the receiver's tables."""
     found: set[str] = set()

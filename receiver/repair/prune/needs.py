@@ -76,11 +76,11 @@ async def _of_database(lane: Lane) -> list[Lack]:
     ]
 
 
-async def advice_to_grant(lane: Lane | LanePool) -> str:
-    """Return how the account gets DELETE. Raises NotCommitted. Safe to cancel."""
+async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> str:
+    """Return how the account gets these privileges. Raises NotCommitted. Safe to cancel."""
     ((database, account),) = await Rows(lane, {}, state.CALL_S).fetch(_ACCOUNT)
     database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
-    return f"as an administrator, run: GRANT DELETE ON {database}.* TO {user}@{host}"
+    return f"as an administrator, run: GRANT {privileges} ON {database}.* TO {user}@{host}"
 
 
 async def _error_of_delete(lane: Lane, table: str) -> int | None:
