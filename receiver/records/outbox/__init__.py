@@ -41,7 +41,7 @@ it submits, in any order. So the relay, pruning and the release of a task with `
 no lock while it asks Orbit, and locks the note of `changed` after its rows.
 
 states             the states, the meanings of `due_at`, and the two documents of `request`
-transitions        every statement that writes, apart from the INSERT of senders
+transitions        every statement that writes, apart from the clean-up of tests and the INSERT of senders
 inserts, core      that INSERT, as text and for SQLAlchemy, and what its errors mean
 order              the place of a new row in the relay's line, and how late a waiting row is
 claims             the relay's transactions

@@ -1,5 +1,6 @@
-"""Every statement that writes `receiver_outbox`, apart from the INSERT of senders, which is in `inserts`.
+"""Every statement that writes `receiver_outbox`, apart from the INSERT of senders and the clean-up of tests.
 
+Those two are in `inserts` and in `receiver.records.testing`.
 The package's docstring has the table of transitions, and names who makes each.
 """
 # ruff: noqa: S608 - only constants are formatted
@@ -18,8 +19,8 @@ RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
 
-# The relay records Orbit's answer. These two test no state, because `claims.settle` has locked and read the rows.
-
+# The relay records Orbit's answer. These two test no state: `claims.settle` locks and reads the rows first. A replay
+# (`restore.derived`) and an application's tests (`testing.tasks`) also use MARK_SUBMITTED, without that lock.
 MARK_SUBMITTED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
     f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
