@@ -21,10 +21,9 @@ from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
-from receiver.commands.ignored import ignored_with
+from receiver.commands.ignored import doubt_about_retention, ignored_with
 from receiver.commands.orbit import orbit_variables
-from receiver.commands.retention import doubt_about_retention
-from receiver.commands.run import FAILURE, run
+from receiver.commands.run import FAILURE, connected, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.django.installed import is_embedded
@@ -36,7 +35,7 @@ from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
-from receiver.repair.prune.needs import lacks
+from receiver.repair.prune.needs import advice_to_grant, lacks
 from receiver.restore.fence import CREATE, UNFENCED
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
@@ -60,7 +59,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
-_ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 
 
@@ -291,10 +289,7 @@ async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) ->
     if settings.retention is None:
         return []
     try:
-        async with (
-            OrbitClient(settings.url, settings.credentials) as client,
-            Lane(settings.dsn, name="receiver-doctor") as lane,
-        ):
+        async with connected(settings, "receiver-doctor") as (client, lane):
             found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
     except expected() as error:
         return [Check(State.FAILED, "retention", sentence(error))]
@@ -319,8 +314,7 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
         with suppress(DatabaseError):
-            ((database, account),) = await lane.read(lambda tx: tx.fetch(_ACCOUNT), budget_s=CALL_S)
-            return advice.grant(database, account)
+            return await advice_to_grant(lane, "SELECT, INSERT, UPDATE")
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
     # The message already says what to do if there is no connection.

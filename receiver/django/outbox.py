@@ -13,8 +13,7 @@ from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
-from receiver.records.outbox.errors import outbox_advice
-from receiver.records.outbox.inserts import insert_for, query_for_keys
+from receiver.records.outbox.inserts import insert_for, outbox_advice, query_for_keys
 from receiver.records.outbox.progress import parameters
 
 if TYPE_CHECKING:
@@ -37,18 +36,6 @@ class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Djan
 
     row: dict[str, Any] | None
     """The checked values of the task's INSERT, for a caller that may commit it by itself."""
-
-
-def refuse_statements_in_atomic() -> None:
-    """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
-
-    Django cannot execute that statement, and on another connection it would not commit with the block.
-    """
-    if connections[alias()].in_atomic_block:
-        raise TypeError(
-            "inside Django's atomic, call the task's submit() or receiver.django.outbox.submit; Django cannot execute"
-            " the statement of receiver.outbox.task"
-        )
 
 
 def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> None:

@@ -13,11 +13,10 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
-from receiver.records.access import if_migrated, sql
+from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
-from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES
+from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES, embedded_queue, note_embedded
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
-from receiver.setup import mode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -49,22 +48,12 @@ def refuse_url(variables: Mapping[str, str]) -> None:
 
 def recorded_queue(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
-
-    async def read() -> str | None:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return await if_migrated(lane.read(mode.embedded_queue, budget_s=CALL_S))
-
-    return loop.run(read())
+    return _on_lane(variables, lambda lane: if_migrated(lane.read(embedded_queue, budget_s=CALL_S)))
 
 
 def has_tables(variables: Mapping[str, str]) -> bool:
     """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
-
-    async def read() -> bool:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return bool(await lane.read(lambda tx: tx.fetch(_HAS_TABLE, {"name": FENCE_TABLE}), budget_s=CALL_S))
-
-    return loop.run(read())
+    return bool(_on_lane(variables, lambda lane: Rows(lane, {}, CALL_S).fetch(_HAS_TABLE, name=FENCE_TABLE)))
 
 
 def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
@@ -87,27 +76,31 @@ def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
 
 def leave(variables: Mapping[str, str]) -> None:
     """Record that the database has no embedded Orbit. Its tables stay."""
-    _commit(variables, partial(mode.record, queue_id=None))
+    _commit(variables, partial(note_embedded, queue_id=None))
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
-    if await transaction.fetch(RECEIVED_QUEUES) and await mode.embedded_queue(transaction) is None:
+    if await transaction.fetch(RECEIVED_QUEUES) and await embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
 
 
 async def _take_over(transaction: Transaction, queue_id: str) -> None:
-    if await mode.embedded_queue(transaction) == queue_id:
+    if await embedded_queue(transaction) == queue_id:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
     # A relay only sends a task that names no queue if no other queue has a receiver in its database.
     await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
-    await mode.record(transaction, queue_id)
+    await note_embedded(transaction, queue_id)
 
 
 def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:
-    async def commit() -> T:
-        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
-            return await lane.run(work, budget_s=CALL_S)
+    return _on_lane(variables, lambda lane: lane.run(work, budget_s=CALL_S))
 
-    return loop.run(commit())
+
+def _on_lane(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
+    async def run() -> T:
+        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
+            return await use(lane)
+
+    return loop.run(run())

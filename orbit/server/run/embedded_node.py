@@ -6,11 +6,13 @@ import asyncio
 import logging
 import os
 import socket
-from contextlib import asynccontextmanager, nullcontext
+import threading
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import uvloop
 
 from orbit.mysql.allowance import Allowance
@@ -18,19 +20,18 @@ from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
-from orbit.protocol.embedded import RESTORED, Done, Failed, Migrate
+from orbit.protocol.embedded import RESTORED, CurrentDSN, Done, Failed, Migrate
 from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import log_info_as_debug
 from orbit.runtime.process.lifetime import FAILURE, exit_now
-from orbit.runtime.process.loop import run
+from orbit.runtime.process.loop import cancelled_at_exit, run
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
-from orbit.server.run.embedded_login import ParentLogins
 from orbit.server.run.embedded_monitor import ForParent
 from orbit.server.run.fence import Fence, refuse_load
 from orbit.server.run.lease import limits_for
@@ -40,7 +41,7 @@ from orbit.server.services import embedded
 from orbit.server.wake import Wake
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import Callable
     from concurrent.futures import Future
 
     from orbit.protocol.embedded import Answer, Request, Serve
@@ -64,13 +65,31 @@ _ROUTINE: Final = (
 _EXPECTED: Final = (DatabaseError, MigrationError, UnfitServer, UnknownSchema, embedded.NotInstalled)
 
 
+class _ParentLogins:
+    """Asks the parent how to log in to MySQL, before each new connection. Any thread can use it."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._link = socket.socket(fileno=descriptor)
+        self._link.setblocking(True)
+        self._lines = self._link.makefile("rb")
+        self._turn = threading.Lock()
+
+    def ask(self) -> str:
+        """Return the DSN with its present password. This blocks until the parent answers. Raises ValueError."""
+        with self._turn, suppress(OSError):
+            self._link.sendall(b"\n")
+            if (line := self._lines.readline()).endswith(b"\n"):
+                return msgspec.json.decode(line, type=CurrentDSN).text
+        raise ValueError("the node's parent has ended")
+
+
 def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Future[None]) -> int:
     """Do what the parent has asked for, answer once, and return the exit code."""
     try:
         environment, name = Environment(os.environ), request.dsn_variable
         dsn = DSN.parse(environment.secret(name), source=name, again=environment.again(name))
         if request.logins is not None:
-            dsn = dsn.following(ParentLogins(request.logins).ask, "the node's parent")
+            dsn = dsn.following(_ParentLogins(request.logins).ask, "the node's parent")
         if isinstance(request, Migrate):
             answer(Done(_migrate(dsn, check=request.check)))
         else:
@@ -123,22 +142,12 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
             node.should_exit = True
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
-        with socket.socket(fileno=request.listener) as listening:
+        # The connections that a burst has left go back to the application, which has the same account. One more than
+        # usual stays for the lookout.
+        with socket.socket(fileno=request.listener) as listening, allowance.keeping_one_more():
             async with (
-                _closing_spare(allowance),
+                cancelled_at_exit(asyncio.create_task(allowance.close_spare(), name="spare connections")),
                 ForParent(app, dsn, allowance),
                 fence.raising(pool) if request.background else nullcontext(),
             ):
                 await node.serve(sockets=[listening])
-
-
-@asynccontextmanager
-async def _closing_spare(allowance: Allowance) -> AsyncIterator[None]:
-    """Give the connections that a burst has left back to the application, which has the same account."""
-    closing = asyncio.create_task(allowance.close_spare(), name="spare connections")
-    try:
-        with allowance.keeping_one_more():  # for the lookout
-            yield
-    finally:
-        closing.cancel()
-        await asyncio.wait([closing])

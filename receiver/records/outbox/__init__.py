@@ -9,11 +9,12 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | (no row), discarded  | blocked     | `inserts`          | a sender                 | with `after`, or a chord      |
 | (no row), discarded  | refused     | `inserts`          | a sender                 | a replay derives the task     |
 | (no row)             | waiting (2) | WRITE_STEPS        | flows.conclusion         | a result has next steps       |
+| (no row)             | blocked     | WRITE_STEPS        | flows.conclusion         | a result begins a chord       |
 | (no row)             | waiting     | SEND_COPY          | flows.joins.send_failure | a chord fails or is given up  |
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
 | blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
-| blocked              | discarded   | DISCARD_SUPERSEDED | restore.chords.give_up   | a replay has doubled a chord  |
+| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived.give_up  | a replay has doubled a chord  |
 | waiting (5)          | submitted   | MARK_SUBMITTED     | the relay: claims.settle | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |
@@ -40,9 +41,8 @@ it submits, in any order. So the relay, pruning and the release of a task with `
 no lock while it asks Orbit, and locks the note of `changed` after its rows.
 
 states             the states, the meanings of `due_at`, and the two documents of `request`
-transitions        every statement that writes, apart from the INSERT of senders
-inserts, core      that INSERT, as text and for SQLAlchemy
-errors             what MySQL's errors mean for it
+transitions        every statement that writes, apart from the clean-up of tests and the INSERT of senders
+inserts, core      that INSERT, as text and for SQLAlchemy, and what its errors mean
 order              the place of a new row in the relay's line, and how late a waiting row is
 claims             the relay's transactions
 rows, unsent       the rows for commands and pages, without and with their requests
