@@ -71,7 +71,6 @@ CHOSEN = {
     # The others ask MySQL's performance_schema who waits for a lock, or update a changed row in REPEATABLE READ.
     f"{_RECEIVER}/flows/test_races.py": "does_not_wait and COMMITTED or cancellation or replay or lost_commit",
     f"{_RECEIVER}/commands/test_outbox.py": "until_it_is_retried",
-    f"{_RECEIVER}/repair/prune/test_receipts.py": "a_run_can_follow",
     f"{_RECEIVER}/test_demo.py": "every_printed_field",
     f"{_RECEIVER}/check_oceanbase.py": "test",
     f"{_RECEIVER}/commands/test_replay.py": "added_later",
