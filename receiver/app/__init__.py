@@ -3,6 +3,7 @@
 definition    `App`
 task          one of its tasks
 exactly_once  a task whose body runs as its result function
+back_pressure keeps a backlog of such tasks in its queue
 once          recognises a task that is wholly inside `once`
 encrypted     the payload and the result of an encrypted task
 extension     how Celery and `django.tasks` add their tasks

@@ -163,8 +163,12 @@ class App(Router, WorkerRunner):
         return self._queues is None or name is None or name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
-        """Celery's queues take turns. All other tasks have one order, because their `queue_name` only picks workers."""
-        return self._queue_of.get(capability) if capability.payload_version == exactly_once.CELERY else None
+        """Celery's queues take turns, and so do those of `exactly_once` tasks, which wait for bodies in their slots.
+
+        All other tasks have one order, because their `queue_name` only picks workers.
+        """
+        has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
+        return self._queue_of.get(capability) if has_body or capability.payload_version == exactly_once.CELERY else None
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from orbit.protocol.celery import HANDED_BACK, WITH_END
 from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.limits import Limits
@@ -34,6 +35,12 @@ OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
 """Handing a payload back has no effect."""
 
 NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one for its success; move on_success into it"
+
+USE_ONCE: Final = (
+    "replace that option with @once (without Django, only remove it), deploy while its queue is paused, and run"
+    " `receiver quarantine resubmit --all`"
+)
+"""The advice for a body that is too slow. Without the pause, a task could commit on a new worker and on an old one."""
 
 CELERY: Final = "celery"
 """The versions of every payload that is a message of Celery."""
@@ -69,6 +76,13 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
 def is_handed_back(task_id: str, result: str) -> bool:
     """Whether the canonical result of this task is one of `hand_back`."""
     return result.startswith(_start_for(task_id))
+
+
+def awaits_body(task_id: str, result: str | None) -> bool:
+    """Whether a body must run for this result. The end of an ordinary Celery task has the same mark."""
+    if result is None or not is_handed_back(task_id, result):
+        return False
+    return not result.startswith(HANDED_BACK + task_id + WITH_END)
 
 
 def _start_for(task_id: str) -> str:

@@ -1,4 +1,4 @@
-"""Keep a revoked task from running, and tell which results nobody waits for.
+"""Keep a revoked task from running, apply back-pressure, and tell which results nobody waits for.
 
 Only a worker asks for revocations, never the body of an `exactly_once` task. Otherwise, a replay would lose the rows
 of a body whose revocation came too late.
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.call import AnyCall
     from orbit.sdk.runner.outcome import Word
+    from receiver.app.back_pressure import BackPressure
     from receiver.app.definition import App
     from receiver.outbox.revoked import Revoked
     from receiver.records.revocations.rows import Revocation
@@ -37,6 +38,8 @@ class AppGate:
         handler. Every result is urgent then, because another handler can do anything with it."""
         self.revoked: Revoked | None = None
         """None in a worker without the application's database."""
+        self.back_pressure: BackPressure | None = None
+        """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> Lookup | None:
         """Return what can revoke a task."""
@@ -55,6 +58,17 @@ class AppGate:
     def ended(self, call: AnyCall) -> Word | None:
         """Return the handler's own outcome."""
         return call.word
+
+    def try_report(self, task: AssignedTask, result: str | None) -> bool:
+        """Only a payload that is handed back can have to wait."""
+        if self.back_pressure is None or not exactly_once.awaits_body(task.task_id, result):
+            return True
+        return self.back_pressure.try_send(task)
+
+    async def wait_to_report(self, task: AssignedTask) -> None:
+        """Wait until the receiver has room for another body. Safe to cancel."""
+        if self.back_pressure is not None:
+            await self.back_pressure.wait_to_send(task)
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a success has neither a function, nor a body, nor a next step."""

@@ -16,7 +16,7 @@ from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.app.exactly_once import CELERY_BODIES, versions_in
+from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE, awaits_body, versions_in
 from receiver.django.installed import HANDLER as DJANGO_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
@@ -149,6 +149,8 @@ class DeliveryHandler:
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
             return
         facts = _facts(error) | _about(entry)
+        if _is_slow_body(entry, error):
+            facts["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE}"
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not for_outage:
@@ -245,6 +247,11 @@ def _facts(error: Exception) -> dict[str, Any]:
     if isinstance(error, EventRefused):
         return {"reason": str(error)}
     return {"reason": f"unexpected {class_name(error)} at {line_of(error)}"}  # its text can contain secrets
+
+
+def _is_slow_body(entry: Entry, error: Exception) -> bool:
+    has_timed_out = isinstance(error, HandlerFailed) and error.exception == TimeoutError.__name__
+    return has_timed_out and awaits_body(entry.event.task_id, entry.event.result)
 
 
 def _about(entry: Entry) -> dict[str, str]:

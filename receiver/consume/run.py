@@ -19,7 +19,9 @@ from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient, TransportError
 from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
+from receiver.app.back_pressure import BackPressure
 from receiver.app.definition import App
+from receiver.app.gate import gate_of
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
@@ -127,7 +129,13 @@ async def consume(
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
         at_once = min(transactions, settings.calls_at_once or transactions)
-        queue = InboxQueue(store, at_once, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
+        queue = InboxQueue(
+            store,
+            at_once,
+            draining=shutdown.drain,
+            find_discarded=quarantine.discarded_among,
+            observer=_apply_back_pressure(settings.handler, at_once),
+        )
         await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
@@ -274,6 +282,15 @@ async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = 
         failures += 1
         _log.warning("Orbit is not available yet", reason=reason, delay_s=round(delay_s, 3))
         await asyncio.sleep(delay_s)
+
+
+def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPressure | None:
+    """Let an App's worker in this process wait for the `exactly_once` bodies that run here."""
+    if not isinstance(handler, App) or not handler.has_bodies:
+        return None
+    gate = gate_of(handler)
+    gate.back_pressure = BackPressure(transactions)
+    return gate.back_pressure
 
 
 def _checks(

@@ -148,6 +148,8 @@ class Calls:
         self.took_s = 0.0
         self.last_s_by_type: dict[str | None, float] = {}
         """For each type of task, the time for one event in its last call that has returned."""
+        self.durations: list[tuple[Event, float]] = []
+        """The first event and the seconds of each call, also of one that has failed."""
 
     async def transact(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
@@ -228,7 +230,9 @@ class Calls:
             if limit.expired():
                 self.overrun = error
             raise
-        took_s = self._now() - begun
+        finally:
+            took_s = self._now() - begun
+            self.durations.append((events[0], took_s))
         if limit.expired() or took_s > self._had_s:  # it has caught its cancellation, or blocked the event loop
             self.overrun = TimeoutError()
             raise self.overrun

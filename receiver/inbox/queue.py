@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
 from orbit.mysql.group_commit import GroupLimits, GroupTally
@@ -91,6 +91,19 @@ class Entry(RetryState):
         self.start_by = self.not_before + max(left_s - CALL_S - 1, left_s / 10)
 
 
+class Observer(Protocol):
+    """Follows how much work a queue has."""
+
+    def arrived(self, event: Event) -> None:
+        """Note an event that was added, unless it has a low priority."""
+
+    def called(self, event: Event, took_s: float) -> None:
+        """Note a call of the handler."""
+
+    def left(self, event: Event) -> None:
+        """Note that an event is decided, or that its caller is gone."""
+
+
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
@@ -108,12 +121,14 @@ class InboxQueue:
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
         in_order: bool = False,
+        observer: Observer | None = None,
     ) -> None:
         self.health = Health()
         self.tally = GroupTally()
         self._store = store
         self._transactions = 1 if in_order else transactions
         self._in_order = in_order
+        self._observer = observer
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
@@ -157,15 +172,25 @@ class InboxQueue:
             entry.caller = caller
             entry.low_priority |= not self.knows(entry.event)
             entry.schedule(now)
+            if self._observer is not None and not entry.low_priority:
+                self._observer.arrived(entry.event)
         self._waiting.extend(entries)
         asyncio.get_running_loop().call_soon(self._start)
         try:
             while left:
                 decision, decided = await caller.decided.get()
                 left -= len(decided)
+                self._note_left(decided)
                 yield decision, decided
         finally:
             caller.gone = True
+            if left:
+                self._note_left(entries)
+
+    def _note_left(self, entries: Sequence[Entry]) -> None:
+        if self._observer is not None:
+            for entry in entries:
+                self._observer.left(entry.event)
 
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that has no lease to release. `deadline` is a time of the lease clock.
@@ -278,6 +303,9 @@ class InboxQueue:
             error = failure
         if calls is not None:
             self._pace[group[0].low_priority].learn(calls, error)
+            if self._observer is not None:
+                for event, took_s in calls.durations:
+                    self._observer.called(event, took_s)
         if error is None:
             self._decide(group, results)
         else:

@@ -9,6 +9,7 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as reader
 from orbit.terminal.shell import option
+from receiver.app.exactly_once import USE_ONCE
 from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
@@ -42,10 +43,7 @@ _REPAIR: Final = (
 )
 _TOO_SLOW: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How the causes begin that a slow body has, before and after it has lost its option."""
-_RESUBMIT: Final = (
-    " If they are for a task that is too slow for exactly_once, remove that option and run"
-    " `receiver quarantine resubmit --all` instead."
-)
+_RESUBMIT: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE} instead."
 _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."

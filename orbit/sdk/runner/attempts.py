@@ -244,6 +244,8 @@ class Attempts:
         self._places.draining = True
         if self._server is not None:
             self._server.times.begin_drain()
+        for live in self._live.values():
+            live.changes.notify()  # a report that the gate holds must go now
         self.changes.notify()
 
     def start_no_more(self) -> None:

@@ -268,7 +268,10 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
     if not forks and (timed or conf.task_time_limit or conf.task_soft_time_limit):
         yield "time limits", "they need the prefork pool, or --processes"
     if bodies := sorted(task.name for task in timed if is_exactly_once(task)):
-        yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
+        yield (
+            f"time limits of {', '.join(bodies[:10])}",
+            "with exactly_once, a task has about 4.7 s; @once keeps its limits",
+        )
     if steps := bootsteps.left_out(celery):
         todo = "require only the worker's timer or the consumer's connection, or use worker_ready and worker_shutdown"
         yield f"bootsteps {', '.join(steps)}", todo

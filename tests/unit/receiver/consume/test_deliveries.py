@@ -9,6 +9,7 @@ from structlog.testing import capture_logs
 
 from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater, Unavailable
+from receiver.app.exactly_once import hand_back
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.own_retries import OwnRetries
 from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome, VersionConflict
@@ -195,3 +196,13 @@ async def test_a_defect_in_the_store_is_logged_without_its_text():
     ending, (line,) = await Rig(ValueError("hidden")).handle()
     assert "ValueError" in line["reason"]
     assert "hidden" not in f"{line} {ending.cause}"
+
+
+@pytest.mark.parametrize(
+    ("exception", "has_body", "advises_once"),
+    [("TimeoutError", True, True), ("KeyError", True, False), ("TimeoutError", False, False)],
+)
+async def test_only_a_slow_body_is_advised_to_use_once(exception, has_body, advises_once):
+    rig = Rig(HandlerFailed(an_id(1), exception, "tasks.py:1", None))
+    _, (line,) = await rig.handle(an_event(result=hand_back(TASK, "v1 v1", 1) if has_body else 1))
+    assert ("@once" in line["todo"]) == advises_once

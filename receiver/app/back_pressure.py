@@ -1,0 +1,115 @@
+"""Keep a backlog of `exactly_once` tasks in its queue, where it takes turns with other queues and can be paused.
+
+Handing a payload back is much faster than most bodies. So a task keeps its slot, and its report waits, while the
+receiver of this process has two rounds of work: one that runs, and one that is ready. In a round, each of the
+receiver's transactions runs one slow body, or a group of short ones. Two sets of bodies can each reach that limit:
+
+- Those that this worker has sent. It never hears of one that another receiver gets, so each only counts for as long as
+  two rounds would take here. A worker therefore adds about as much work as its own receiver can do.
+- Those that this receiver holds, from any worker. A body that has failed waits in Orbit, and never counts again.
+
+A worker may always have one body under way, so nothing that happens to a receiver can block its slots for good. All of
+this only decides when a report is sent. No guarantee depends on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
+from receiver.app.exactly_once import awaits_body
+from receiver.inbox.calls import GROUP_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit.protocol.events.event import Event
+    from orbit.protocol.worker.assignment import AssignedTask
+
+_ROUNDS: Final = 2
+_SMOOTHING: Final = 1 / 8
+"""The weight of the newest call in a task's mean duration, so that one quick call does not let a backlog through."""
+_POLL_S: Final = GROUP_S / 10
+
+
+class _Body(NamedTuple):
+    name: str
+    since: float
+
+
+class BackPressure:
+    """The worker's thread calls `try_send` and `wait_to_send`. For the receiver's, this is its queue's `Observer`."""
+
+    def __init__(self, transactions: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self._limit_s = _ROUNDS * transactions * GROUP_S
+        self._clock = clock
+        self._line = asyncio.Lock()
+        self._waiting = 0
+        self._lock = threading.Lock()
+        self._sent: dict[str, _Body] = {}
+        self._held: dict[str, _Body] = {}
+        self._mean_s: dict[str, float] = {}
+
+    def try_send(self, task: AssignedTask) -> bool:
+        """Count a task as handed back, unless it must wait. It never overtakes one that is waiting."""
+        return not self._waiting and self._take_room(task)
+
+    async def wait_to_send(self, task: AssignedTask) -> None:
+        """Wait in line until there is room, and count the task as handed back. Safe to cancel."""
+        self._waiting += 1
+        try:
+            async with self._line:
+                while not self._take_room(task):  # noqa: ASYNC110 - time alone also makes room
+                    await asyncio.sleep(_POLL_S)
+        finally:
+            self._waiting -= 1
+
+    def arrived(self, event: Event) -> None:
+        """Count a body that waits for its first call in this receiver."""
+        if awaits_body(event.task_id, event.result):
+            with self._lock:
+                self._held[event.task_id] = _Body(_name_of(event), self._clock())
+
+    def called(self, event: Event, took_s: float) -> None:
+        """Learn how long a body takes, whether it has returned or failed."""
+        with self._lock:
+            if (body := self._held.get(event.task_id)) is not None:
+                mean_s = self._duration_s(body)
+                self._mean_s[body.name] = mean_s + _SMOOTHING * (took_s - mean_s)
+
+    def left(self, event: Event) -> None:
+        """Forget a body that has committed, or has gone back to Orbit."""
+        with self._lock:
+            self._held.pop(event.task_id, None)
+            self._sent.pop(event.task_id, None)
+
+    def _take_room(self, task: AssignedTask) -> bool:
+        with self._lock:
+            now = self._clock()
+            self._sent = {task_id: body for task_id, body in self._sent.items() if not self._is_overdue(body, now)}
+            if self._sent and (self._is_full(self._sent, now) or self._is_full(self._held, now)):
+                return False
+            self._sent[task.task_id] = _Body(_name_of(task), now)
+            return True
+
+    def _is_full(self, bodies: dict[str, _Body], now: float) -> bool:
+        return sum(self._weight_s(body, now) for body in bodies.values()) >= self._limit_s
+
+    def _weight_s(self, body: _Body, now: float) -> float:
+        """Return a body's part of a round. One that is overdue counts as slow, whatever earlier calls have taken."""
+        return GROUP_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_S)
+
+    def _is_overdue(self, body: _Body, now: float) -> bool:
+        return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_S)
+
+    def _duration_s(self, body: _Body) -> float:
+        """A task counts as slow until its calls have shown otherwise."""
+        return self._mean_s.get(body.name, GROUP_S)
+
+
+def _name_of(task: AssignedTask | Event) -> str:
+    handler = task.handler or ""
+    return task.labels.get(TASK_LABEL, handler) if handler in CARRIERS else handler
