@@ -263,8 +263,9 @@ SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
 BESIDE ?=
-# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows.
-HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows))
+# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows,
+# and none has `once`, which the imports use.
+HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows) $(if $(BESIDE),,imports))
 
 .PHONY: chaos
 chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes BESIDE=f4855225

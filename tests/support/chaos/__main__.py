@@ -14,6 +14,7 @@ import click
 from tests.compat.releases import FIRST_EMBEDDED, FIRST_WITH_FLOWS, since
 from tests.support.chaos.embedded.run import chaos as embedded_chaos
 from tests.support.chaos.flows.run import chaos as flows_chaos
+from tests.support.chaos.imports.run import chaos as imports_chaos
 from tests.support.chaos.run import chaos
 from tests.support.chaos.shop import HANDLERS
 
@@ -22,12 +23,16 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--seed", type=int, required=True)
 @click.option("--seconds", type=float, required=True)
 @click.option("--only", default="", help="Only cause faults whose names have this text.")
-@click.option("--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows"]), default="orm")
+@click.option(
+    "--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows", "imports"]), default="orm"
+)
 @click.option("--beside", type=click.Choice(since(FIRST_EMBEDDED)), help="A node and a receiver have this release.")
 def main(seed: int, seconds: float, only: str, handler: str, beside: str | None) -> None:
     """Run the platform and the receivers with the faults of this seed."""
     if beside and beside not in since(FIRST_WITH_FLOWS) and handler.endswith("flows"):
         raise click.UsageError(f"HANDLER={handler} needs our result backend and `after`, which BESIDE={beside} lacks")
+    if beside and handler == "imports":
+        raise click.UsageError(f"HANDLER=imports needs `once`, which BESIDE={beside} lacks")
     # The workers and the application in this process log every fault.
     for name in ("orbit", "sqlalchemy"):
         logging.getLogger(name).addHandler(logging.NullHandler())
@@ -39,6 +44,8 @@ def main(seed: int, seconds: float, only: str, handler: str, beside: str | None)
 
     if handler == "embedded":
         run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only, beside=beside))
+    elif handler == "imports":
+        run = asyncio.run(imports_chaos(seed, seconds, folder, say, only=only))
     elif handler.endswith("flows"):
         # Half of the time, because there are two such runs.
         run = asyncio.run(
