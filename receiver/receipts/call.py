@@ -25,10 +25,10 @@ from orbit.sdk.usercode.functions import called, close, is_awaitable
 from receiver.handler.secrecy import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
+from receiver.receipts.runs import Run, refusal
 from receiver.records import receipts
 
 if TYPE_CHECKING:
-    from receiver.receipts.runs import Run
     from receiver.receipts.transaction import Transaction
 
 CALLS: Final = 5
@@ -61,7 +61,7 @@ class Call:
 
     def __init__(self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str) -> None:
         self._run, self._transaction, self._function = run, transaction, function
-        self._is_step = bool(key)
+        self._key = key
         self._step = receipts.step_of(run.scope, key)
         self._row = run.columns | {"step": self._step}
         self._has_sent_commit = False
@@ -125,20 +125,18 @@ class Call:
             self._transaction.prepare_commit()  # it can break the transaction: Celery's signals catch all errors
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt.
-        if (
-            self._transaction.is_broken
-            or self._transaction.execute(receipts.STORE_VALUE, self._row | {"value": stored}) != 1
-        ):
+        row = self._row | {"value": stored}
+        if self._transaction.is_broken or self._transaction.execute(receipts.STORE_VALUE, row) != 1:
             raise self._misuse(
                 "has lost its transaction, so none of its rows are written; it must not close the connection, nor"
                 " catch a deadlock, nor catch another database error without an inner atomic"
-            )
+            ) from self._transaction.caught_error
         self._has_sent_commit = True
         self._transaction.commit()
         return receipts.Receipt(self._run.context.attempt_id, 0, stored)
 
     def _stored(self, value: object) -> str:
-        """Raises ValueError, also for a value that could be stored but not read again."""
+        """Raises RuntimeError, also for a value that could be stored but not read again."""
         try:
             if is_awaitable(value):
                 close(value)
@@ -147,9 +145,10 @@ class Call:
             stored = values.dump(value, is_encrypted=has_decrypted())
             values.load(stored, self._function)
         except ValueError as error:
-            raise ValueError(
-                f"once: {name_of(self._function)} was rolled back, because its return value cannot be stored: {error};"
-                " return plain data, such as a primary key"
+            # No ValueError, which a loop would take for a malformed row.
+            raise self._misuse(
+                f"was rolled back, because its return value cannot be stored: {error}; return plain data, such as a"
+                " primary key"
             ) from None
         return stored
 
@@ -165,7 +164,7 @@ class Call:
 
     def _begin(self) -> receipts.Receipt | None:
         """Return the committed receipt, or None with an open transaction that has inserted it."""
-        self._run.stop_if_asked(is_step=self._is_step and not self._has_sent_commit)
+        self._run.stop_if_asked(is_step=bool(self._key) and not self._has_sent_commit)
         try:
             self._transaction.begin()
             return self._insert()
@@ -224,8 +223,10 @@ class Call:
         return values.load(stored, self._function)
 
     def _used_twice(self) -> RuntimeError:
-        what = "a key that this task has already used" if self._is_step else "no key, like an earlier call in this task"
-        return self._misuse(f"was called with {what}; give each call its own, as in once(function, key=number)(...)")
+        if not self._key:
+            return self._misuse("is this task's second call without a key; give each its own: once(function, key=...)")
+        key = "a key" if has_decrypted() else f"the key {self._key:.200}"
+        return self._misuse(f"got {key}, which this task has already used; each call needs its own")
 
     def _misuse(self, problem: str) -> RuntimeError:
-        return RuntimeError(f"once: {name_of(self._function)} {problem}")
+        return refusal(f"once: {name_of(self._function)} {problem}")

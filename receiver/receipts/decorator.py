@@ -16,7 +16,7 @@ from orbit.sdk.usercode.functions import called, yields
 from receiver.app.once import MARK
 from receiver.django.installed import is_configured
 from receiver.receipts.call import INSIDE, Call, name_of
-from receiver.receipts.runs import current_run
+from receiver.receipts.runs import current_run, refusal
 from receiver.receipts.values import key_text
 
 P = ParamSpec("P")
@@ -36,8 +36,8 @@ def once(function: Callable[..., Any] | None = None, /, *, key: object = UNSET) 
     attempt or retry finds the receipt, and returns that value without a call. A task with several transactions gives
     each its own `key`, as in `once(save, key=number)(rows)`.
 
-    Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError or
-    TypeError, and a return value that cannot be stored rolls the call back with ValueError.
+    Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, and so
+    does a return value that cannot be stored. Nothing of such a call is committed.
     """
     if function is None:
         return partial(once, key=key)
@@ -70,7 +70,7 @@ def _call(function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs:
         _refuse_iterators(function, (*args, *kwargs.values()))
         return Call(run, transaction, function, key).value_for(args, kwargs)
     elif key or outer.connection is not transaction.connection:
-        raise RuntimeError(
+        raise refusal(
             f"once: {name_of(function)} was called inside another once, with a key or in another thread, so it cannot"
             " commit by itself; remove the outer once, and give each step a key"
         )
@@ -91,7 +91,7 @@ def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...
     """A skipped call would leave its items to the next step, and a repeated one would find them gone."""
     for argument in arguments:
         if issubclass(type(argument), Iterator):
-            raise TypeError(
+            raise refusal(
                 f"once: {name_of(function)} got a {type(argument).__name__}, which can only be read once, but the call"
                 " can be skipped or repeated; pass a list"
             )

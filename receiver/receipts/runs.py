@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import threading
 from functools import cached_property
+from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.protocol.json import strict
@@ -29,6 +30,14 @@ _IN_THREAD: Final = (
     "once was called in a thread that does not know its task; start the thread's work with"
     " contextvars.copy_context().run, and wait for it in the task"
 )
+
+_standard_log: Final = getLogger("receiver.once")
+
+
+def refusal(message: str) -> RuntimeError:
+    """Return the error for a call that writes nothing. It is also logged, because many loops catch every exception."""
+    _standard_log.error("%s", message)
+    return RuntimeError(message)
 
 
 class Run:
@@ -62,7 +71,7 @@ class Run:
     def admit_call(self) -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""
         if self.task_key is None:
-            raise RuntimeError("once needs the task's key, which this Orbit does not send; upgrade it")
+            raise refusal("once needs the task's key, which this Orbit does not send; upgrade it")
 
     def stop_if_asked(self, *, is_step: bool) -> None:
         """Raise Stopped if the attempt should begin no further transaction."""
@@ -80,13 +89,13 @@ def current_run() -> Run | None:
     if (attempt := ATTEMPT.get()) is None:
         is_result_function = ORIGIN.get() is not None  # the inbox applies that once
         if RUNNING and not is_result_function and threading.current_thread() is not threading.main_thread():
-            raise RuntimeError(_IN_THREAD)
+            raise refusal(_IN_THREAD)
         return None
     if attempt not in RUNNING:
-        raise RuntimeError("once was called after its task had ended; let the task wait for its threads")
+        raise refusal("once was called after its task had ended; let the task wait for its threads")
     if Run not in attempt.state:
         if attempt.handler.capability.payload_version == CELERY:  # an announcement, which only runs hooks
-            raise RuntimeError(IN_HOOK)
+            raise refusal(IN_HOOK)
         attempt.state.setdefault(Run, Run(attempt))
     run: Run = attempt.state[Run]
     return run

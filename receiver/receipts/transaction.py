@@ -51,6 +51,12 @@ class Transaction:
         """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
         return bool(self.connection.needs_rollback) and not self.wants_rollback
 
+    @property
+    def caught_error(self) -> BaseException | None:
+        """The last error of this transaction for which Django wanted a rollback, if it has noted one."""
+        error: BaseException | None = self.connection.rollback_exc
+        return error
+
     @contextmanager
     def noting_rollback(self) -> Iterator[None]:
         """Set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
@@ -76,7 +82,7 @@ class Transaction:
         """Open the transaction."""
         atomic = self.plain()
         atomic.__enter__()
-        self._atomic = atomic
+        self._atomic, self.connection.rollback_exc = atomic, None
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
         """Execute one of our statements, and return how many rows it has found."""

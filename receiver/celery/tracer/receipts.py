@@ -36,7 +36,7 @@ class CeleryRun(runs.Run):
     def admit_call(self) -> None:
         """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
         if self.has_failed:
-            raise RuntimeError(runs.IN_HOOK)
+            raise runs.refusal(runs.IN_HOOK)
         super().admit_call()
         self.has_called = True
 

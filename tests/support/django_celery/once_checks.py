@@ -199,9 +199,13 @@ def test_finished_steps_are_skipped_in_any_order_with_few_statements(in_task):
     assert len(statements) < 10
 
 
-def test_a_value_that_cannot_be_stored_rolls_the_call_back(in_task):
-    with pytest.raises(ValueError, match="cannot be stored"):
-        in_task(once(lambda: (write("a"), object())))
+def test_a_value_that_cannot_be_stored_rolls_the_call_back_and_is_logged_even_if_the_task_goes_on(in_task, caplog):
+    def work():
+        with pytest.raises(RuntimeError, match="cannot be stored"):
+            once(lambda: (write("a"), object()))()
+
+    in_task(work)
+    assert [record.levelname for record in caplog.records if record.name == "receiver.once"] == ["ERROR"]
     assert words() == []
 
 
@@ -311,7 +315,7 @@ def test_an_error_that_celery_catches_while_it_sends_a_task_of_on_commit_is_noti
     ],
 )
 def test_what_could_skip_or_double_is_refused(in_task, work, said):
-    with pytest.raises((RuntimeError, TypeError, ValueError), match=said):
+    with pytest.raises((RuntimeError, TypeError), match=said):
         in_task(work)
     assert words() == []
 

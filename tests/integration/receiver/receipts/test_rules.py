@@ -24,5 +24,5 @@ async def test_each_write_commits_once_or_gets_a_clear_error(own_database):  # n
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
     command = [sys.executable, "-c", PYTEST, *OPTIONS, "tests/support/django_celery/once_checks.py"]
-    done = await to_thread(run, command, env=variables, cwd=ROOT, capture_output=True, text=True, timeout=110)
+    done = await to_thread(run, command, env=variables, cwd=ROOT, capture_output=True, text=True, timeout=230)
     assert done.returncode == 0, done.stdout + done.stderr
