@@ -95,6 +95,9 @@ class Call:
         """Return the committed receipt, whoever has written it."""
         failures: list[Exception] = []
         while (receipt := self._begin_patiently()) is None:
+            # Only a lease that has outlasted the INSERT proves that retention has not removed an earlier receipt.
+            if self._run.attempt.is_overdue():
+                raise Stopped
             if len(failures) == CALLS:  # only now is it certain that the last one has not committed
                 raise failures[-1]
             self._has_sent_commit = False

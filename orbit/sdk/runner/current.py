@@ -31,6 +31,8 @@ class RunningAttempt:
     queue_id: str
     is_draining: Callable[[], bool] = bool
     """Whether the worker waits for its handlers to end. Safe in any thread."""
+    is_overdue: Callable[[], bool] = bool
+    """Whether the attempt's lease is over by the clock. After a freeze, the handler can run before it is told so."""
     is_idempotent: bool = False
     """A handler that runs many kinds of task sets this if the running one allows a repetition."""
     state: dict[object, Any] = field(default_factory=dict, repr=False)

@@ -315,7 +315,14 @@ class Pipeline:
             limits=self._limits,
             ended=live.notify,
             span=tracing.attempt(task),
-            attempt=RunningAttempt(handler, task.payload, context, task.queue_id, lambda: self._places.draining),
+            attempt=RunningAttempt(
+                handler,
+                task.payload,
+                context,
+                task.queue_id,
+                is_draining=lambda: self._places.draining,
+                is_overdue=lambda: lease_clock.now() >= live.deadline,
+            ),
         )
 
 

@@ -1,6 +1,7 @@
 """A task with `once` loses its worker, and another one takes over."""
 # ruff: noqa: F811 - the fixture `site` is imported
 
+import os
 import signal
 from contextlib import AsyncExitStack, ExitStack
 
@@ -8,6 +9,7 @@ import pytest
 
 from tests.support.celery_compared.systems import running_redis
 from tests.support.django_once.site import KINDS, frozen, rows_of_import, said, site  # noqa: F401
+from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.process import ReceiverProcess
 
 pytestmark = pytest.mark.long
@@ -61,6 +63,25 @@ async def test_a_frozen_worker_loses_its_receipts_and_writes_nothing_when_it_wak
     for name in names:
         assert (await site.rows(name), site.points.calls(name)) == (rows_of_import(5), [0, 1, 2, 2, 3, 4])
         assert await site.writers(name) == [old.pid] * 2 + [new.pid] * 3
+
+
+async def test_a_child_that_wakes_after_its_receipt_was_removed_writes_nothing(site):
+    receipts = "SELECT step FROM receiver_receipts WHERE celery_id = 'late'"
+    async with site.working("-c", "1") as old:
+        with ExitStack() as freeze:
+            with site.points.holding("late.0"):
+                await site.send("watched.apply_async(('late',), task_id='late')")
+                await site.points.reached("late.0")
+                freeze.enter_context(frozen(old.pid))
+            ((process, _),) = site.points.passed("late.process.")
+            async with site.working("-c", "1", RECEIVER_RETENTION="1s") as new:
+                await site.points.reached("late.0.committed")
+                await eventually(lambda: site.column(receipts), [].__eq__)
+                await stop(new)
+            os.kill(int(process.rpartition(".")[2]), signal.SIGCONT)  # so it wins the race against its worker
+            await until(lambda: old.pid in site.points.workers_at("late.ended"))
+
+    assert await site.writers("late") == [new.pid]
 
 
 @pytest.fixture

@@ -57,6 +57,15 @@ def retrying(self, name):
         raise self.retry(countdown=0)
 
 
+@celery.task(name="watched", acks_late=True)
+def watched(name):
+    points.reach(f"{name}.process.{os.getpid()}")
+    try:
+        once(save)(name)
+    finally:
+        points.reach(f"{name}.ended")
+
+
 @app.task("app_steps", idempotent=True, max_attempts=100, timeout_s=3600, attempt_timeout_s=600)
 def app_steps(arguments: list) -> None:
     import_steps(*arguments)

@@ -15,6 +15,7 @@ from typing import Any
 from orbit import tracing
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
+from orbit.runtime import lease_clock
 from orbit.runtime.process.native import start_thread
 from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
@@ -45,6 +46,7 @@ class _Child:
     def __init__(self, registry: Registry, limits: Limits, links: Links, times: Times, slot: int) -> None:
         self._registry, self._limits, self._own = registry, limits, OwnLimits(times, slot)
         self._is_draining = times.is_draining
+        self._is_overdue = lambda: lease_clock.now() >= times.kill[slot]
         self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
         self._interruptible = False
         self._tasks = 0
@@ -68,7 +70,9 @@ class _Child:
     def run(self, job: Job) -> Done:
         context = context_of(job.task, job.attempt_id, job.deadline, self._cancelled)
         handler = self._registry.handlers[Capability.of(job.task)]
-        attempt = RunningAttempt(handler, job.task.payload, context, job.task.queue_id, self._is_draining)
+        attempt = RunningAttempt(
+            handler, job.task.payload, context, job.task.queue_id, self._is_draining, self._is_overdue
+        )
         span = tracing.attempt(job.task)
         run = Invocation(handler, job.task.payload, context, limits=self._limits, span=span, attempt=attempt)
         try:

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 from tests.support.chaos import faults
 from tests.support.chaos.embedded.world import SIDE
 from tests.support.chaos.faults import FIRE_S
-from tests.support.chaos.imports.world import STEPS
 from tests.support.database.dump import dump, restore
 from tests.support.django_once.site import KINDS, frozen
 from tests.support.processes.waiting import eventually
@@ -55,13 +54,9 @@ async def kill_worker(suffix: str, world: ImportsWorld, victim: Victim) -> None:
 
 
 async def freeze_worker(world: ImportsWorld, victim: Victim) -> None:
-    """A worker stands still within a step until the other one has taken that over, and then goes on.
-
-    No import may end meanwhile, because a freeze must not outlast the retention of its task.
-    """
+    """A worker stands still within a step until the other one has taken that over, and then goes on."""
     with ExitStack() as freeze:
         async with victim.held_at(victim.point) as pid:
-            freeze.enter_context(world.points.holding(*(f"{name}.{STEPS - 1}" for name in world.names)))
             freeze.enter_context(frozen(pid))
         assert await world.points.reached(victim.next_point) != pid, "the frozen worker has gone on"
 

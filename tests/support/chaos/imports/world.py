@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from tests.support.chaos.embedded.world import POOLS, SIDE, EmbeddedWorld
@@ -23,7 +24,7 @@ class ImportsWorld(EmbeddedWorld):
     def __init__(self, folder: Path, *, mutant: bool) -> None:
         super().__init__(folder)
         self._settings = {"RECEIVER_RETENTION": RETENTION} | ({"SITE_MUTANT": "1"} if mutant else {})
-        self.names: list[str] = []
+        self._numbers = count()
         self.turn = asyncio.Lock()
         """One fault at a time, because each needs a second worker to prove its effect."""
 
@@ -44,8 +45,7 @@ class ImportsWorld(EmbeddedWorld):
 
     def new_name(self, kind: str) -> str:
         """Return the name for an import by this kind of task."""
-        self.names.append(f"{kind}-{len(self.names)}")
-        return self.names[-1]
+        return f"{kind}-{next(self._numbers)}"
 
     async def send(self, name: str, step_s: float) -> None:
         """Send an import. Its row in `imports` commits with it, so a restore takes back both or neither."""
