@@ -147,8 +147,8 @@ class Transaction:
 
     def kill(self, session_id: int) -> None:
         """End a session of the same account. A proxy could take a plain KILL for one of its own sessions."""
-        self.execute("PREPARE receiver_kill FROM %(kill)s", {"kill": f"KILL CONNECTION {session_id:d}"})
-        self.execute("EXECUTE receiver_kill", {})
+        self.execute("PREPARE once_kill FROM %(kill)s", {"kill": f"KILL CONNECTION {session_id:d}"})
+        self.execute("EXECUTE once_kill", {})
 
     def _fetch_at(self, level: str, sql: str, values: Mapping[str, Any]) -> list[Any]:
         """The transaction stays open, so that a proxy keeps the next statements on the same server."""
