@@ -26,7 +26,12 @@ def pytest_asyncio_loop_factories(config: pytest.Config):
     return {"recording": _uneven_loop if config.getoption("--jitter") else RecordingLoop}
 
 
+def pytest_collection() -> None:
+    gc.disable()  # nearly all that imports create stays, so collections would only walk it again and again
+
+
 def pytest_collection_finish() -> None:
+    gc.enable()
     # A full garbage collection would otherwise look at thousands of collected tests, and stall the loop meanwhile.
     collect_less_often()
 

@@ -3,7 +3,6 @@
 Stdin is a socket. Each request on it brings four descriptors: the command's streams, and a socket for the rest.
 """
 
-import gc
 import json
 import os
 import pkgutil
@@ -11,7 +10,7 @@ import socket
 import sys
 from pathlib import Path
 
-from inputs import SCRIPTS, commands
+from inputs import SCRIPTS, commands, prepare_forks
 
 import orbit
 
@@ -50,7 +49,7 @@ def report_on_child(control, *streams):
 
 assert Path(orbit.__file__).resolve().parents[1] == Path.cwd()
 commands()
-gc.freeze()  # or each command's first collection would copy all memory
+prepare_forks()
 with socket.socket(fileno=os.dup(0)) as requests:
     become_command(requests)
 pkgutil.resolve_name(SCRIPTS[sys.argv[0]])()

@@ -1,5 +1,6 @@
 """Print what griffe cannot see: commands, flags and the fields of structs, each with whether it is required."""
 
+import gc
 import importlib
 import json
 import pkgutil
@@ -42,6 +43,14 @@ def commands():
             with patch.object(sys.modules[main.__module__], "_start", start):
                 main()
     return found
+
+
+def prepare_forks():
+    """Import what commands only load when they run, which each fork would otherwise import again."""
+    work = [f"receiver.commands.{module.name}" for module in pkgutil.iter_modules(["receiver/commands"])]
+    for name in ("anyio._backends._asyncio", "httpcore", *work):
+        importlib.import_module(name)
+    gc.freeze()  # or each command's first collection would copy all memory
 
 
 def structs(modules):

@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from urllib.parse import unquote, urlsplit
 
 import pymysql
-from inputs import SCRIPTS, commands
+from inputs import SCRIPTS, commands, prepare_forks
 
 DEADLINE_S = 90
 
@@ -122,6 +122,7 @@ class Shell(ExitStack):
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         self.folder = Path(self.enter_context(TemporaryDirectory()))
         self.commands = commands()
+        prepare_forks()
         self.values = {"folder": str(self.folder)}
         self.steps = {}
         self._numbers = count()
