@@ -14,6 +14,7 @@ from receiver.app.extension import EXTENSIONS
 from receiver.django.installed import alias
 from receiver.django.outbox import database_of, has_transaction
 from receiver.outbox.tenants import qualified
+from receiver.records import receipts
 
 _NO_SUCH_SESSION: Final = 1094
 _ADVICE: Final = {
@@ -147,8 +148,8 @@ class Transaction:
 
     def kill(self, session_id: int) -> None:
         """End a session of the same account. A proxy could take a plain KILL for one of its own sessions."""
-        self.execute("PREPARE once_kill FROM %(kill)s", {"kill": f"KILL CONNECTION {session_id:d}"})
-        self.execute("EXECUTE once_kill", {})
+        self.execute(receipts.PREPARE_KILL, {"kill": f"KILL CONNECTION {session_id:d}"})
+        self.execute(receipts.EXECUTE_KILL, {})
 
     def _fetch_at(self, level: str, sql: str, values: Mapping[str, Any]) -> list[Any]:
         """The transaction stays open, so that a proxy keeps the next statements on the same server."""
