@@ -3,7 +3,7 @@
 lane, transaction, times           one connection that runs one transaction at a time, and its time limits
 pool, abandoned                    lanes for many callers, and a limit on the sessions that wait for a COMMIT
 allowance                          a limit on the connections that several lanes keep open together
-group_commit, group_line, rhythm   commands that arrive together share one transaction
+group_commit, group_line           commands that arrive together share one transaction
 statement, rows, literals          statements that are compiled once and sent as text
 errors                             what an error means at each stage of a transaction
 explanations                       what an error means for a person, and what to do about it

@@ -1,8 +1,7 @@
 """Group commit: commands that arrive during a transaction are committed together in the next one.
 
 A durable COMMIT and a round trip take the same time for one command as for twenty. If no transaction is in progress, a
-command starts at once and alone. Only directly after a transaction, a group can wait a few milliseconds for the next
-commands of those that have just got their answers (`rhythm`). A caller can also allow a wait (`linger_s`).
+command starts at once and alone, unless its caller allows a wait (`linger_s`).
 
     verdict = await commits.run(decide, queue_id, command, keys=(attempt_id,), budget_s=5)
 
@@ -43,16 +42,12 @@ from orbit.mysql.errors import (
     unconfirmed_behind,
 )
 from orbit.mysql.group_line import Alone, Line, Waiting
-from orbit.mysql.rhythm import Rhythm
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
 
 _log: Final = logging.getLogger(__name__)
-
-_RHYTHMS: Final = 256
-"""The number of lines whose rhythm is remembered while they are empty."""
 
 C = TypeVar("C")
 V = TypeVar("V")
@@ -114,7 +109,6 @@ class GroupCommit:
         self._pool = pool
         self._limits = limits
         self._lines: dict[tuple[object, Hashable], Line] = {}
-        self._rhythms: dict[tuple[object, Hashable], Rhythm] = {}
         self._room = asyncio.Semaphore(limits.waiting)
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
@@ -130,7 +124,6 @@ class GroupCommit:
         size: int = 0,
         budget_s: float,
         alone: Alone[V] | None = None,
-        followed: bool = True,
         linger_s: float = 0.0,
     ) -> V:
         """Run a command with `work`, together with others of the same `work` and `scope`. Return its verdict.
@@ -138,8 +131,8 @@ class GroupCommit:
         Two commands with a common key in `keys` never run at the same time. `size` is the approximate number of bytes
         that the command adds to the statements. `budget_s` is its time limit in seconds, including the wait. `alone`
         handles the command if it is the only one, or if its group failed. Without `alone`, `work` does this too, and
-        repeats it after a lost race or connection. `followed` means that the caller usually has another command after
-        this one; see `rhythm`. For `linger_s`, the command waits for others, unless one of them is in a hurry.
+        repeats it after a lost race or connection. For `linger_s`, the command waits for others, unless one of them is
+        in a hurry.
 
         Raises the command's verdict if it is an exception, NotCommitted and CommitUnconfirmed. Cancelling one caller
         does not affect the others. A command that still waits is then removed. If it is in progress, its outcome is
@@ -152,7 +145,7 @@ class GroupCommit:
         deadline = now + budget_s
         await self._enter(deadline)
         verdict: asyncio.Future[V] = loop.create_future()
-        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, followed, linger_s)
+        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, linger_s)
         try:
             self._join(work, scope, waiting)
             return await waiting.verdict
@@ -204,7 +197,7 @@ class GroupCommit:
     def _join(self, work: Work[S, C, V], scope: S, waiting: Waiting[C, V]) -> None:
         line = self._lines.get((work, scope))
         if line is None:
-            line = self._lines[work, scope] = Line(self._rhythm(work, scope))
+            line = self._lines[work, scope] = Line()
         line.join(waiting)
         if line.committing and self._enough(line):
             line.pass_on()
@@ -215,14 +208,6 @@ class GroupCommit:
             return False
         enough = min(self._limits.enough, self._limits.commands)
         return len(line.waiting) >= enough or sum(one.size for one in line.waiting) >= self._limits.enough_bytes
-
-    def _rhythm(self, work: Work[S, C, V], scope: S) -> Rhythm:
-        """Return the rhythm of a line, which is remembered from its last commands."""
-        rhythm = self._rhythms.pop((work, scope), None) or Rhythm()
-        self._rhythms[work, scope] = rhythm
-        if len(self._rhythms) > _RHYTHMS:
-            del self._rhythms[next(iter(self._rhythms))]
-        return rhythm
 
     def _go(self, work: Work[S, C, V], scope: S, line: Line) -> None:
         """Start a task for the next group, unless there is one. The task chooses the commands when it runs."""
@@ -258,8 +243,6 @@ class GroupCommit:
                     raise
                 if not (group := self._next(line)):
                     break
-                begun = loop.time()
-                line.rhythm.begun()
                 line.under_way += 1
                 line.committing = True
                 timer = loop.call_later(0 if self._enough(line) else self._limits.patience_s, pass_on)
@@ -270,8 +253,6 @@ class GroupCommit:
                     timer.cancel()
                     if line.turn is me:
                         line.committing = False
-                now, answered = loop.time(), sum(one.followed for one in group)
-                line.rhythm.ended(now, took_s=now - begun, answered=answered, waiting=len(line.waiting))
         finally:
             if line.turn is me:
                 line.turn = None

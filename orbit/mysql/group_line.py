@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
-from orbit.mysql.rhythm import ENOUGH, Rhythm
 
+_ENOUGH: Final = 8
+"""So many commands do not wait for more. It is better then if one group is committed while the others are answered."""
 _QUIET_TURNS: Final = 4
 """A command needs a few turns of the event loop from the socket to its group."""
 
@@ -26,8 +27,7 @@ one."""
 class Waiting(Generic[C, V]):
     """One waiting command. `deadline` and `since` are times of the loop's clock.
 
-    `followed`: its caller usually sends another command after the verdict. `linger_s`: how long it can afford to wait
-    for others.
+    `linger_s`: how long it can afford to wait for others.
     """
 
     command: C
@@ -37,7 +37,6 @@ class Waiting(Generic[C, V]):
     deadline: float
     verdict: asyncio.Future[V]
     alone: Alone[V] | None
-    followed: bool
     linger_s: float = 0.0
     begun: bool = False
 
@@ -46,7 +45,6 @@ class Waiting(Generic[C, V]):
 class Line:
     """The commands of one kind and scope: those that wait, and the keys of those in progress."""
 
-    rhythm: Rhythm
     waiting: deque[Waiting[Any, Any]] = field(default_factory=deque)
     busy: set[Hashable] = field(default_factory=set)
     turn: asyncio.Task[None] | None = None
@@ -80,8 +78,7 @@ class Line:
     async def gather(self, most: int) -> None:
         """Let other commands join, until there are `most`. Safe to cancel.
 
-        These are commands that this process has already received, those that `rhythm` expects, and those that arrive
-        while the others linger.
+        These are commands that this process has already received, and those that arrive while the others linger.
         """
         await self._let_join(most)
         while await self._another_joins(most):
@@ -96,11 +93,10 @@ class Line:
             await asyncio.sleep(0)
 
     async def _another_joins(self, most: int) -> bool:
-        """Wait for another command, if one is expected. Return whether it has come."""
+        """Wait for another command, if all that wait can afford it. Return whether it has come."""
         loop = asyncio.get_running_loop()
-        expected_s = self.rhythm.pause_s(loop.time(), len(self.waiting))
-        pause_s = max(expected_s, self._linger_s(loop.time()))
-        if pause_s == 0 or len(self.waiting) >= most:
+        pause_s = self._linger_s(loop.time())
+        if pause_s <= 0 or len(self.waiting) >= most:
             return False
         self._joined = joined = loop.create_future()
         timer = loop.call_later(pause_s, _nobody, joined)
@@ -109,13 +105,11 @@ class Line:
         finally:
             timer.cancel()
             self._joined = None
-        if expected_s:
-            self.rhythm.waited(joined=came)
         return came
 
     def _linger_s(self, now: float) -> float:
         """Return how much longer all waiting commands can afford to wait."""
-        if len(self.waiting) >= ENOUGH:
+        if len(self.waiting) >= _ENOUGH:
             return 0.0
         return min((one.since + one.linger_s - now for one in self.waiting), default=0.0)
 

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit.mysql import rhythm
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, StatementFailed, unconfirmed_behind
 from orbit.mysql.group_commit import ALONE, GroupCommit, GroupLimits
 from orbit.mysql.pool import LanePool
@@ -472,67 +471,6 @@ async def test_a_full_group_does_not_wait_for_more_commands() -> None:
     await asyncio.gather(*ended)
     assert len(ended) < 50
     assert len(pool.committed[0]) == 4
-
-
-async def turns(number: int) -> None:
-    """Let the event loop turn, for longer than a group needs to start by itself."""
-    for _ in range(number):
-        await asyncio.sleep(0)
-
-
-async def test_the_next_commands_of_those_that_were_answered_go_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rhythm, "SHARE", float("inf"))
-    monkeypatch.setattr(rhythm, "MOST_S", SOON)
-    pool = Pool()
-    commits = groups(pool)
-    await asyncio.gather(*await begin(commits, [1, 2, 3]))
-    ended = await begin(commits, [4])
-    await turns(50)
-    ended += await begin(commits, [5])
-    await turns(50)
-    assert pool.committed == [[1, 2, 3]], "one of three is still expected"
-    ended += await begin(commits, [6])
-    await asyncio.gather(*ended)
-    assert pool.committed == [[1, 2, 3], [4, 5, 6]]
-
-
-async def test_a_single_client_never_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rhythm, "SHARE", float("inf"))
-    monkeypatch.setattr(rhythm, "MOST_S", 2 * SOON)
-    pool = Pool()
-    commits = groups(pool)
-    async with asyncio.timeout(SOON):
-        for number in range(5):
-            await commits.run(echo, "q", number, budget_s=SOON)
-    assert pool.committed == [[0], [1], [2], [3], [4]]
-
-
-async def test_nobody_waits_for_callers_without_a_next_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rhythm, "SHARE", float("inf"))
-    monkeypatch.setattr(rhythm, "MOST_S", 2 * SOON)
-    pool = Pool()
-    commits = groups(pool)
-    async with asyncio.timeout(SOON):
-        await asyncio.gather(*await begin(commits, [1, 2], followed=False), *await begin(commits, [3]))
-        await commits.run(echo, "q", 4, budget_s=SOON)
-    assert pool.committed == [[1, 2, 3], [4]]
-
-
-async def test_if_the_others_do_not_come_the_group_starts_without_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rhythm, "SHARE", float("inf"))
-    pool = Pool()
-    commits = groups(pool)
-    await asyncio.gather(*await begin(commits, [1, 2, 3]))
-    async with asyncio.timeout(SOON):
-        await commits.run(echo, "q", 4, budget_s=SOON)
-    assert pool.committed == [[1, 2, 3], [4]]
-
-
-async def test_only_a_limited_number_of_rhythms_is_remembered() -> None:
-    commits = groups(Pool())
-    for number in range(2_000):
-        await commits.run(echo, str(number), number, budget_s=SOON)
-    assert len(commits._rhythms) < 1_000
 
 
 async def test_a_command_lingers_until_one_comes_that_is_in_a_hurry() -> None:

@@ -43,7 +43,6 @@ async def claim(platform: Platform, session: Session, known: Callable[[], Situat
             keys=((session.instance_id, "claim"),),
             budget_s=platform.limits.transaction_s,
             alone=lambda *_: _alone(platform, session, known()),
-            followed=False,
         )
     except CommitUnconfirmed as error:
         _log.warning("claim unconfirmed", errno=error.errno, connection=error.connection_id, reason=str(error))
