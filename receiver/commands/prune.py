@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
@@ -33,9 +34,14 @@ from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from datetime import datetime
+
     from orbit.mysql.dsn import DSN
     from receiver.repair.prune.steps import Commit
     from receiver.settings import Settings
+
+_USE_ACCOUNT: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
 
 
 def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
@@ -113,80 +119,69 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
         return count
 
 
-async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+@asynccontextmanager
+async def _cleaning_up(
+    dsn: DSN, settings: Settings, older_than: timedelta, *, if_mysql_denies: str, if_orbit_denies: str
+) -> AsyncIterator[tuple[OrbitClient, Lane, Commit, datetime]]:
+    """Yield the arguments of a `Cleanup`, and the cutoff. A missing privilege only ends the block, with its advice."""
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-prune") as lane,
         Lane(dsn, name="receiver-prune") as deleting,
     ):
         before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
-        cutoffs = Cutoffs(finished=before, failed=before)
         try:
-            await Receipts(client, lane, partial(deleting.run, budget_s=CALL_S), cutoffs).remove()
+            yield client, lane, partial(deleting.run, budget_s=CALL_S), before
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
-            say(f"old rows of receiver_receipts stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE")
+            say(if_mysql_denies)
         except HTTPError as error:
             if error.code != ErrorCode.PERMISSION_DENIED:
                 raise
-            say("old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read")
+            say(if_orbit_denies)
+
+
+async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    advice = {
+        "if_mysql_denies": f"old rows of receiver_receipts stay; {_USE_ACCOUNT} SELECT and DELETE",
+        "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
+    }
+    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
+        await Receipts(client, lane, commit, Cutoffs(finished=before, failed=before)).remove()
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    async with (
-        OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-prune") as lane,
-        Lane(dsn, name="receiver-prune") as deleting,
-    ):
-        commit: Commit = partial(deleting.run, budget_s=CALL_S)
-        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
+    advice = {
+        "if_mysql_denies": (
+            f"old joins and expired results stay; {_USE_ACCOUNT} SELECT, UPDATE and DELETE on the tables"
+        ),
+        "if_orbit_denies": "old joins stay; asking whether Orbit can still retry their tasks takes tasks:read",
+    }
+    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
         joins = Joins(client, lane, commit)
-        try:
-            await remove_expired(lane, commit)
-            await Leftovers(client, lane, commit).date_bodies()
-            if await joins.exist():
-                await joins.remove_finished(Cutoffs(finished=before, failed=before))
-                # This command deletes the outbox's row of a failed member while Orbit can still retry that.
-                oldest = (await read_horizon(client)).oldest
-                await joins.remove_broken_chords(min(before, oldest.replace(tzinfo=None)) if oldest else before)
-            await joins.remove_rows_without_chords(before)
-        except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
-                raise
-            say(
-                f"old joins and expired results stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT, UPDATE and"
-                " DELETE on the tables"
-            )
-        except HTTPError as error:
-            if error.code != ErrorCode.PERMISSION_DENIED:
-                raise
-            say("old joins stay; asking whether Orbit can still retry their tasks takes tasks:read")
+        await remove_expired(lane, commit)
+        await Leftovers(client, lane, commit).date_bodies()
+        if await joins.exist():
+            await joins.remove_finished(Cutoffs(finished=before, failed=before))
+            # This command deletes the outbox's row of a failed member while Orbit can still retry that.
+            oldest = (await read_horizon(client)).oldest
+            await joins.remove_broken_chords(min(before, oldest.replace(tzinfo=None)) if oldest else before)
+        await joins.remove_rows_without_chords(before)
 
 
 async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    async with (
-        OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-prune") as lane,
-        Lane(dsn, name="receiver-prune") as deleting,
-    ):
-        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
-        leftovers = Leftovers(client, lane, partial(deleting.run, budget_s=CALL_S))
-        try:
-            await leftovers.remove_control_messages()
-            await leftovers.remove_revocations(before)
-            await leftovers.remove_bodies(before)
-        except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
-                raise
-            say(
-                f"old rows of receiver_revocations or receiver_bodies stay; set {PRUNE_DSN_VARIABLE} to an account with"
-                " SELECT and DELETE on both"
-            )
-        except HTTPError as error:
-            if error.code != ErrorCode.PERMISSION_DENIED:
-                raise
-            say("old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read")
+    advice = {
+        "if_mysql_denies": (
+            f"old rows of receiver_revocations or receiver_bodies stay; {_USE_ACCOUNT} SELECT and DELETE on both"
+        ),
+        "if_orbit_denies": "old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read",
+    }
+    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
+        leftovers = Leftovers(client, lane, commit)
+        await leftovers.remove_control_messages()
+        await leftovers.remove_revocations(before)
+        await leftovers.remove_bodies(before)
 
 
 async def _note_losses(client: OrbitClient, settings: Settings) -> None:
