@@ -135,7 +135,8 @@ class Call:
                 " catch a deadlock, nor catch another database error without an inner atomic"
             ) from self._transaction.caught_error
         self._has_sent_commit = True
-        self._transaction.commit()
+        # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
+        outages.repeat(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(self._run.context.attempt_id, 0, stored)
 
     def _stored(self, value: object) -> str:

@@ -84,3 +84,11 @@ async def test_a_commit_that_never_arrives_has_its_session_ended(in_doubt, worke
     before = said(worker, "ending MySQL session")
     async with in_doubt(CutBeforeCommit(End.SILENCE), calls=2):
         await until(lambda: said(worker, "ending MySQL session") > before)
+
+
+async def test_a_soft_time_limit_that_ends_during_a_commit_reaches_its_task(site, proxy, worker):
+    name, armed = uuid4().hex, proxy.arm(DelayCommitOk(2))
+    async with site.succeeding():
+        await site.send(f"limited.delay({name!r})")
+        await armed.wait(WAIT_S)
+    assert await site.rows(name) == rows_of_import(1)

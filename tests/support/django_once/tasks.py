@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from celery import Celery
+from celery.exceptions import SoftTimeLimitExceeded
 from django.db import connection, transaction
 from django_tasks import task
 
@@ -64,6 +65,15 @@ def watched(name):
         once(save)(name)
     finally:
         points.reach(f"{name}.ended")
+
+
+@celery.task(name="limited", soft_time_limit=1)
+def limited(name):
+    try:
+        once(write)(name, 0)
+        time.sleep(5)
+    except SoftTimeLimitExceeded:
+        once(write, key="total")(name, TOTAL)
 
 
 @app.task("app_steps", idempotent=True, max_attempts=100, timeout_s=3600, attempt_timeout_s=600)
