@@ -148,7 +148,13 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
     }
     async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
-        await Receipts(client, lane, commit, Cutoffs(finished=before, failed=before)).remove()
+        receipts = Receipts(client, lane, commit, Cutoffs(finished=before, failed=before))
+        if await receipts.are_hidden():  # this command does not know the application's tasks
+            say(
+                "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
+                " again, or a task that reuses a key can skip its steps"
+            )
+        await receipts.remove()
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:

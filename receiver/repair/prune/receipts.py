@@ -12,16 +12,18 @@ list its runs, also those that Orbit has yet to get or has lost, and a key is ne
 
 from __future__ import annotations
 
+import sys
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import TaskState
 from receiver.outbox.keys import DERIVED_PREFIX, is_derived
 from receiver.records import histories, quarantine, view_sql
-from receiver.records.access import LONG_AGO, execute_each, keyset_pages
+from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
 from receiver.records.histories import PAGE, Writer
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.repair.prune.removal import batches
@@ -52,6 +54,11 @@ class _Run(NamedTuple):
     state: str = RowState.SUBMITTED
 
 
+def is_once_imported() -> bool:
+    """Whether the application's code in this process has imported `once`. None of our own modules does."""
+    return "receiver.receipts.decorator" in sys.modules
+
+
 async def keys_with_receipts(rows: Rows, keys: Collection[str]) -> dict[str, str]:
     """Map those of these keys whose histories have receipts to the histories. Raises NotCommitted. Safe to cancel."""
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
@@ -68,6 +75,16 @@ class Receipts(Cleanup):
         super().__init__(client, lane, commit)
         self._cutoffs = cutoffs
         self._successors: dict[bool, dict[str, set[str]]] = {}
+
+    async def are_hidden(self) -> bool:
+        """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
+        try:
+            await if_migrated(self._rows.fetch(histories.ANY), or_denied=False)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            return True
+        return False
 
     async def remove(self) -> None:
         """Remove the receipts of the histories that are over. A table that is missing or hidden has none."""

@@ -32,7 +32,7 @@ from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.needs import advice_to_grant
-from receiver.repair.prune.receipts import Receipts
+from receiver.repair.prune.receipts import Receipts, is_once_imported
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.steps import paced
 from receiver.repair.prune.sweep import Sweep
@@ -160,8 +160,13 @@ class Remover:
 
     async def _remove_receipts(self, cutoffs: Cutoffs) -> bool:
         """Return False if some are due and the account may not delete them. Tasks without receipts can still go."""
+        receipts = Receipts(self._client, self._lanes, self._commit, cutoffs)
+        # Any key could have receipts. If it were freed, the next task with that key would skip its steps.
+        if is_once_imported() and await receipts.are_hidden():
+            advice = await advice_to_grant(self._lanes, "SELECT, DELETE")
+            raise RepairRefused(f"the account lacks SELECT on receiver_receipts; {advice}")
         try:
-            await Receipts(self._client, self._lanes, self._commit, cutoffs).remove()
+            await receipts.remove()
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise

@@ -1,5 +1,6 @@
 """The receipts of `once` go with their history, and never earlier."""
 
+import sys
 from datetime import timedelta
 
 import pytest
@@ -159,3 +160,26 @@ async def test_only_those_who_use_once_need_the_table_and_delete_on_it(desk, set
     async with desk.connect() as (settings, client, *_):
         await Remover(client, desk.lanes, settings, Fence(settings).check).run_once(NOTHING)
     assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
+
+
+@pytest.mark.long
+async def test_no_key_is_freed_while_its_receipts_cannot_be_read(desk, settled, ran, receiver, monkeypatch):
+    account = receiver.dsns.run
+    await sql(desk.dsn, "REVOKE ALL PRIVILEGES, GRANT OPTION FROM %s", account.user)
+    for (table,) in await sql(desk.dsn, "SHOW TABLES"):
+        if table != "receiver_receipts":
+            await sql(desk.dsn, f"GRANT SELECT, INSERT, UPDATE, DELETE ON `{table}` TO %s", account.user)
+    async with working(desk), LanePool(account, 2, name="test") as lanes:
+        await desk.commit(book.statement("keyed", key="keyed"))
+        await settled(1)
+        with pytest.raises(RepairRefused, match="lacks SELECT on receiver_receipts"):
+            await kept_after(desk, NOTHING, lanes)
+        assert await sql(desk.dsn, "SELECT operation_key FROM receiver_outbox") == [("keyed",)]
+
+        variables = desk.variables | {"ORBIT_RECEIVER_DSN": account.render()}
+        pruned = await ran.one("prune", "--older-than", "2d", variables=variables)
+        assert "cannot read receiver_receipts" in str(pruned.said)
+
+        monkeypatch.delitem(sys.modules, "receiver.receipts.decorator")  # as in an application without once
+        await kept_after(desk, NOTHING, lanes)
+        assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
