@@ -36,6 +36,7 @@ from receiver.celery.messages.conversion import (
 from receiver.celery.running import announcing, bodies
 from receiver.celery.running.handlers import Handlers
 from receiver.celery.sending import revoking
+from receiver.celery.tracer import awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
@@ -115,6 +116,7 @@ class Tasks:
         self._app.for_each_key(lambda key_id: self._app.add_handler(for_key(handler, key_id), queue))
 
     def _add(self, task: Any) -> None:
+        awaiting.prepare(task)
         name = name_of(task.name)
         queue = queue_of(self._celery, task.name)
         self._add_handler(self._handlers.run, name, "v1", queue)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import faulthandler
 import logging
 import os
@@ -22,6 +21,7 @@ from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
 from orbit.sdk.runner.invocation import Invocation, context_of
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.limits import OwnLimits
+from orbit.sdk.runner.processes.loops import child_loop
 from orbit.sdk.runner.processes.messages import Done, Job, Reader, Times, frame
 from orbit.sdk.runner.processes.server import INTERRUPT, Links
 from orbit.sdk.runner.registry import Registry
@@ -50,7 +50,6 @@ class _Child:
         self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
         self._interruptible = False
         self._tasks = 0
-        self._loop: asyncio.AbstractEventLoop | None = None
         with suppress(Exception):  # the application may have replaced it
             stdout: Any = sys.stdout
             stdout.reconfigure(line_buffering=True)  # a crash must not swallow what was printed before
@@ -92,9 +91,9 @@ class _Child:
         return Done(run.word, run.ended_at, self._own.spent or self._is_worn())
 
     def _await_rest(self, run: Invocation) -> None:
-        """A decorator has hidden an async function. All tasks share one loop, because clients are bound to theirs."""
-        self._loop = self._loop or asyncio.new_event_loop()
-        self._loop.run_until_complete(self._loop.create_task(run.await_rest(), context=run.inside))
+        """A decorator has hidden an async function."""
+        loop = child_loop()
+        loop.run_until_complete(loop.create_task(run.await_rest(), context=run.inside))
 
     def _is_worn(self) -> bool:
         most_tasks, most_bytes = self._registry.max_tasks_per_child, self._registry.max_bytes_per_child

@@ -1,6 +1,6 @@
-"""Event loops that the application has made before the fork.
+"""A child's event loop, and those that the application has made before the fork.
 
-All children would share such a loop's selector, and the socket through which threads wake it. One child could then
+All children would share an older loop's selector, and the socket through which threads wake it. One child could then
 take an event for which another one waits. asyncio has no public way to renew them, so this uses its private members.
 """
 
@@ -8,14 +8,22 @@ take an event for which another one waits. asyncio has no public way to renew th
 
 from __future__ import annotations
 
+import asyncio
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 from orbit.sdk.runner.processes.inherited import instances
 
 _replaced: Final[list[object]] = []
 """Selectors that must not be closed. A fork lacks the descriptor of a kqueue, so its number may have a new owner."""
+
+
+@cache
+def child_loop() -> asyncio.AbstractEventLoop:
+    """Return the loop that all tasks of this child share, because clients are bound to theirs."""
+    return asyncio.new_event_loop()
 
 
 def idle_loops() -> list[BaseSelectorEventLoop]:

@@ -1,0 +1,132 @@
+"""Run a task's coroutine for blocking code. A process has one loop for that, because clients are bound to theirs.
+
+A child runs the loop in its main thread, where time limits work. Otherwise, all threads share a loop that has its own.
+That is never the worker's loop, so a task that blocks cannot stall a lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import copy_context
+from functools import cache, partial
+from typing import Any, Final
+
+from orbit.sdk.runner.processes.limits import OwnLimits
+from orbit.sdk.runner.processes.loops import child_loop
+from orbit.sdk.runner.processes.server import ALARM
+
+_starting: Final = threading.Lock()
+
+
+def run(coroutine: Coroutine[Any, Any, object]) -> object:
+    """Return the coroutine's value or raise its exception. It shares the caller's context variables."""
+    call, running = _Call(coroutine), asyncio._get_running_loop()  # noqa: SLF001
+    if running is None and OwnLimits.current is not None and threading.current_thread() is threading.main_thread():
+        _run_in_child(call)
+        return call.outcome()
+    with _starting:
+        loop = _shared_loop(os.getpid())
+    if running is loop:  # an eager call inside an async task blocks that loop
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(copy_context().run, asyncio.run, call.run()).result()
+    else:
+        future = asyncio.run_coroutine_threadsafe(call.run(), loop)
+        try:
+            future.result()
+        finally:
+            future.cancel()
+    return call.outcome()
+
+
+class _Call:
+    """Keeps a coroutine's outcome away from the loop, which SystemExit would stop."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:
+        self._coroutine = coroutine
+        self._value: object = None
+        self._context = copy_context()
+        self.error: BaseException | None = None
+
+    async def run(self) -> None:
+        """A cancellation becomes the outcome."""
+        try:
+            self._value = await self._coroutine
+        except BaseException as error:  # noqa: BLE001 - `outcome` raises it
+            self.error = error
+        self._context = copy_context()
+
+    def outcome(self) -> object:
+        for variable, value in self._context.items():
+            variable.set(value)  # for the hooks, as after a plain task
+        if self.error is not None:
+            raise self.error
+        return self._value
+
+
+@cache
+def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
+    """A fork lacks the thread, so each process needs its own."""
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="receiver-celery-loop", daemon=True).start()
+    return loop
+
+
+def _run_in_child(call: _Call) -> None:
+    """Return only when the coroutine has ended, so that it cannot resume during the next task.
+
+    A signal's exception cancels a coroutine that waits, and then replaces the CancelledError. It is not thrown in,
+    because a driver only discards a connection with an unread answer after a cancellation.
+    """
+    loop = child_loop()
+    task: asyncio.Task[None] | None = None
+    interruptions: list[BaseException] = []
+
+    def cancel() -> None:
+        assert task is not None
+        task.cancel()
+
+    def on_signal(handler: Callable[..., object], *arguments: object) -> None:
+        try:
+            handler(*arguments)
+        except BaseException as error:
+            if task is not None and asyncio.current_task(loop) is task:
+                raise  # it may be blocking, and never reach an `await`
+            interruptions.append(error)  # a callback of the loop would swallow it
+            loop.call_soon_threadsafe(cancel)
+
+    with _around_soft_limit(on_signal):
+        task = loop.create_task(call.run())
+        while not task.done():
+            try:
+                loop.run_until_complete(task)
+            except asyncio.CancelledError as error:  # before its first step
+                call.error = error
+            except BaseException as error:  # noqa: BLE001 - that of another signal, as for a hard limit
+                interruptions.append(error)
+                call.error = call.error or asyncio.CancelledError()
+                cancel()
+    if interruptions:
+        last = interruptions[-1]
+        if isinstance(call.error, asyncio.CancelledError):
+            call.error = last.with_traceback(call.error.__traceback__)
+        elif not isinstance(last, Exception):  # a task may only ignore its soft limit
+            call.error = last
+
+
+@contextmanager
+def _around_soft_limit(wrapper: Callable[..., None]) -> Iterator[None]:
+    """A hard limit needs no such care, because the child is killed if its exception gets lost."""
+    if not callable(handler := signal.getsignal(ALARM)):
+        yield
+        return
+    try:
+        signal.signal(ALARM, partial(wrapper, handler))
+        yield
+    finally:
+        signal.signal(ALARM, handler)
