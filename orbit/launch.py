@@ -34,8 +34,10 @@ def _variables_of_client(*, starts_node: bool = True) -> Mapping[str, str]:
     A complete one is left alone, because a token in the settings would replace that of an operator's credentials file.
     With `starts_node`, an embedded Orbit is started for the command.
     """
+    from orbit.terminal.app import named_app
+
     is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
-    if is_complete or not any(map(os.environ.get, _OF_A_RECEIVER)):
+    if is_complete or not (named_app() or any(map(os.environ.get, _OF_A_RECEIVER))):
         return os.environ
     variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")(starts_node=starts_node)
     return variables
@@ -93,7 +95,18 @@ def _start(
             say_error(f"{program} {error}")
             raise SystemExit(USAGE) from None
 
-    run_command(command, drains=any(name in drains for name in sys.argv[1:2]), as_shell=runs_another)
+    run_command(command, drains=_command_in(sys.argv[1:]) in drains, as_shell=runs_another)
+
+
+def _command_in(arguments: Sequence[str]) -> str | None:
+    """Return the command's name, before which only --app can stand. Signals cannot wait until click is imported."""
+    words = iter(arguments)
+    for word in words:
+        if word in {"-A", "--app"}:
+            next(words, None)
+        elif not word.startswith(("-A", "--app=")):
+            return word
+    return None
 
 
 def _run_click(main: Callable[..., object], obj: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
@@ -9,6 +10,7 @@ from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
 from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, TransportError
 from orbit.terminal.lines import printable
+from receiver.config.names import URL_SETTING, dsns_from_celery
 from receiver.django.installed import alias, is_running
 from receiver.settings import DSN_VARIABLE
 
@@ -27,6 +29,8 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     if isinstance(error, DatabaseError):
         if variable == DSN_VARIABLE and is_running():  # a Django project usually does not set the variable
             variable = f"DATABASES[{alias()!r}]"
+        elif variable == DSN_VARIABLE and os.environ.get(variable) in dsns_from_celery:
+            variable = URL_SETTING
         if error.errno == NO_SUCH_TABLE:
             return (
                 f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"

@@ -37,6 +37,11 @@ if TYPE_CHECKING:
 
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 URL_VARIABLE: Final = "ORBIT_URL"
+OF_SEPARATE: Final = (
+    *(URL_VARIABLE, "ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE", "ORBIT_QUEUE_ID"),
+    *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
+)
+"""The variables that only a separate Orbit needs."""
 CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 """No setting of a user: `receiver.embedded.access` adds it to the variables that lead to this process's own node."""
@@ -139,8 +144,20 @@ def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
     return None if text is None else DSN.parse(text, source=name, again=environment.again(name))
 
 
+def check_orbit_is_named(variables: Mapping[str, str]) -> None:
+    """Raise SettingsError with the missing step if a command has found neither an embedded nor a separate Orbit."""
+    environment = Environment(variables)
+    if not any(map(environment.optional, OF_SEPARATE)):
+        load_dsn(variables)
+        raise SettingsError(
+            URL_VARIABLE,
+            "is not set, and the database has no embedded Orbit; to create one, run: receiver init --embedded",
+        )
+
+
 def load(variables: Mapping[str, str]) -> Settings:
     """Read the settings of `demo`."""
+    check_orbit_is_named(variables)
     return Settings(
         url=_url(variables),
         dsn=load_dsn(variables),
@@ -278,6 +295,8 @@ def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     """
     if all(is_socket(host) or is_loopback(host) for host, _ in dsn.hosts):
         return None
+    if variable == DSN_VARIABLE and dsn.render() in names.dsns_from_celery:
+        variable = names.URL_SETTING
     if dsn.ssl.mode is SSLMode.DISABLED:
         return f"{variable}: events and results are sent over the network unencrypted; set ssl_ca or ssl_mode"
     if dsn.ssl.mode is SSLMode.REQUIRED:

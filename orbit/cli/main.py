@@ -13,6 +13,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from orbit.runtime.extras import MissingExtra, load
+from orbit.terminal.app import AppGroup, app_option
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +25,7 @@ class Lazy:
     extra: str | None = None
 
 
-class LazyGroup(click.Group):
+class LazyGroup(AppGroup):
     """A group of commands that are given as `module:attribute`."""
 
     def __init__(self, *, lazy: Mapping[str, Lazy], **attributes: Any) -> None:
@@ -78,12 +79,13 @@ class LazyGroup(click.Group):
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="result-inbox")
-def main() -> None:
+@app_option
+def main(app: str | None) -> None:
     """Use an Orbit platform, or run one.
 
     task, schedule, queue, sub and worker connect to the platform at ORBIT_URL with the credentials in
     ORBIT_CREDENTIALS_FILE. ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. For an embedded Orbit,
-    task, schedule, queue and sub only need ORBIT_RECEIVER_DSN, or run as `manage.py orbit`.
+    task, schedule, queue and sub only need -A or ORBIT_RECEIVER_DSN, or run as `manage.py orbit`.
 
     Commands print tables in a terminal, and otherwise one line for each object. Programs should use --json. The exit
     code is 1 if the platform refuses or does not answer, and 2 for a wrong command or setting.

@@ -31,6 +31,10 @@ from orbit.terminal.shell import option
 
 FAILURE: Final = 1
 USAGE: Final = 2
+_NO_URL: Final = (
+    "ORBIT_URL: is not set; for an embedded Orbit, set only ORBIT_RECEIVER_DSN, or name your Celery app with -A before"
+    " the command"
+)
 _IF_TAKEN: Final = "for a new operation, use another --key"
 
 
@@ -65,6 +69,8 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
     """
     configure_logging("WARNING")
     variables = _variables()
+    if not variables.get("ORBIT_URL"):
+        fail(_NO_URL, USAGE)
 
     async def with_client() -> None:
         async with OrbitClient.from_environment(variables) as client:

@@ -7,6 +7,7 @@ project's settings.
 from __future__ import annotations
 
 import re
+import shlex
 from typing import Final
 
 COMMANDS: Final = (
@@ -20,13 +21,19 @@ IN_DJANGO: Final = "python manage.py receiver"
 _BEFORE: Final = r"(^|[:.] |`|RECEIVER_NAME=\S+ )"
 _COMMAND: Final = re.compile(rf"{_BEFORE}receiver(?= (?:{COMMANDS})\b)")
 _ORBIT_COMMAND: Final = re.compile(rf"{_BEFORE}orbit(?= (?:{ORBIT_COMMANDS})\b)")
-_NAME_IN_PROGRAM: Final = re.compile(r"(?<= )receiver(?=$| '?--)")
-"""Only Django's options, such as --settings, can follow the name."""
+_NAME_IN_PROGRAM: Final = re.compile(r"(?<= )receiver(?=$| '?--)|^receiver(?= -A )")
+"""Only -A, or Django's options, such as --settings, can follow the name."""
 
 program: str | None = None
-"""What to type instead of `receiver`. The code that finds Django's settings sets it."""
+"""What to type instead of `receiver`. The code that finds Django's or Celery's settings sets it."""
 embedded: bool = False
 """Whether this process uses an embedded Orbit, which has no URL, proxy, credential or operator to send a reader to."""
+
+
+def name_app(name: str) -> None:
+    """Let the commands in messages name this app."""
+    global program  # noqa: PLW0603 - it belongs to the process
+    program = f"receiver -A {shlex.quote(name)}"
 
 
 def as_typed(text: str) -> str:

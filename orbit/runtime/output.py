@@ -9,10 +9,15 @@ import os
 import select
 import sys
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 _STDOUT: Final = 1
+_STDERR: Final = 2
 _ESCAPED: Final = "orbit.escaped"
+
+_guarded: TextIO | None = None
+_reserved: TextIO | None = None
+"""The real stdout, after `reserve_stdout`."""
 
 
 class OutputFailed(Exception):
@@ -58,11 +63,41 @@ def guard_stdout() -> None:
 
     Characters that its encoding does not have are escaped.
     """
+    global _guarded  # noqa: PLW0603 - stdout belongs to the process
     codecs.register_error(_ESCAPED, _escape)
     if sys.stdout is not sys.__stdout__:  # a test has replaced it
         return
-    raw = _Stdout(_STDOUT, "w", closefd=False)
+    sys.stdout = _guarded = _open(_STDOUT)
+
+
+def reserve_stdout() -> None:
+    """Keep a command's stdout for `write_lines`, unless it is a terminal. All other output goes to stderr from now on.
+
+    Otherwise, whatever the application prints or logs, also from C code or a child, would be mixed with the data.
+    """
+    global _reserved  # noqa: PLW0603 - stdout belongs to the process
+    if _guarded is None or _reserved is not None or os.isatty(_STDOUT):
+        return
+    _reserved = _open(os.dup(_STDOUT))
+    os.dup2(_STDERR, _STDOUT)
+    # Without a buffer, so that nothing is left to fail the command at its end.
     sys.stdout = io.TextIOWrapper(
+        io.FileIO(_STDOUT, "w", closefd=False), _reserved.encoding, _ESCAPED, write_through=True
+    )
+
+
+def is_terminal() -> bool:
+    """Return whether `write_lines` writes to a terminal."""
+    return _reserved is None and sys.stdout is not None and sys.stdout.isatty()
+
+
+def _descriptor() -> int:
+    return _STDOUT if _reserved is None else _reserved.fileno()
+
+
+def _open(descriptor: int) -> TextIO:
+    raw = _Stdout(descriptor, "w", closefd=False)
+    return io.TextIOWrapper(
         io.BufferedWriter(raw),
         encoding="utf-8" if sys.stdout is None else sys.stdout.encoding,
         errors=_ESCAPED,
@@ -73,13 +108,14 @@ def guard_stdout() -> None:
 def write_lines(*lines: str) -> None:
     """Write lines to stdout and flush them. Raises OutputFailed; later output is then discarded."""
     # sys.stdout is None if the process was started without a stdout.
-    if sys.stdout is None:
+    stdout = _reserved or sys.stdout
+    if stdout is None:
         raise OutputFailed
     failure = None
     try:
         for line in lines:
-            sys.stdout.write(line + "\n")
-        sys.stdout.flush()
+            stdout.write(line + "\n")
+        stdout.flush()
     except OSError as error:
         failure = OutputFailed(error)
         _discard()
@@ -93,7 +129,7 @@ def reader_left() -> bool:
     A program that prints now and then would otherwise only notice this with its next line.
     """
     poll = select.poll()
-    poll.register(_STDOUT, 0)
+    poll.register(_descriptor(), 0)
     return any(event & select.POLLERR for _, event in poll.poll(0))
 
 
@@ -104,5 +140,5 @@ def _discard() -> None:
     """
     with suppress(OSError):
         nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, _STDOUT)
+        os.dup2(nowhere, _descriptor())
         os.close(nowhere)

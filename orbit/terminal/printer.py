@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
@@ -11,7 +10,7 @@ import click
 import msgspec
 
 from orbit.runtime.advice import as_typed
-from orbit.runtime.output import write_lines
+from orbit.runtime.output import is_terminal, write_lines
 from orbit.terminal.lines import Members, line, members, shown
 from orbit.terminal.options import json_option
 from orbit.terminal.tables import sheet, table
@@ -40,7 +39,7 @@ class Printer:
         self._first = first
         self._columns = (*columns, *first)
         self._documents = documents
-        self.for_people = not (as_json or one_by_one) and sys.stdout is not None and sys.stdout.isatty()
+        self.for_people = not (as_json or one_by_one) and is_terminal()
         self._rows: list[Members] | None = None
 
     def __call__(self, value: msgspec.Struct | msgspec.Raw, extra: Members | None = None) -> None:

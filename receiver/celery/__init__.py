@@ -13,6 +13,7 @@ results/          what only serves our result backend: a task's outcome, and cho
 tracer/           Celery's own request and tracer
 sending/          finds the transaction for a message, and writes it
 apps              finds Celery's app, and the App that runs its tasks
+database          the database in Celery's settings
 failures          how an exception is stored
 messages/         a message as a task of Orbit, and back
 

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from celery._state import _get_active_apps, get_current_worker_task
 from celery.app.utils import find_app
 
-from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
-from orbit.sdk.usercode.named import NotFound
+from orbit.sdk.usercode.named import not_imported
 from receiver.django.installed import is_configured
 
 if TYPE_CHECKING:
@@ -62,14 +61,13 @@ def sender_of(message: Message) -> Any:
 
 
 def name_of_app(given: str) -> str:
-    """Return `module:name` of the app that `celery -A` finds for this text. Raises SettingsError."""
+    """Return `module:name` of the app that `celery -A` finds for a text without a colon. Raises SettingsError."""
     try:
         found = find_app(given)
     except Exception as error:  # noqa: BLE001 - the application's modules can do anything
-        problem = f"names no Celery app that can be imported: {class_name(error)} at {line_of(error)}"
-        raise SettingsError("--app", str(NotFound(problem, error))) from None
-    if ":" in given:
-        return given
+        if isinstance(error, AttributeError) and given in sys.modules:
+            raise SettingsError("--app", f"finds no Celery app in {given}; give it as module:name") from None
+        raise SettingsError(given, str(not_imported(error, given))) from None
     for module in (given, f"{given}.celery", given.rpartition(".")[0]):
         for name, value in getattr(sys.modules.get(module), "__dict__", {}).items():
             if value is found:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import click
 
 from orbit.runtime.exports import lazy_exports
+from orbit.terminal.app import AppGroup, app_option
 from orbit.terminal.completion import completion
 from receiver.cli import outbox, quarantine, reading, repairing, running
 
@@ -30,6 +31,7 @@ __getattr__, __dir__ = lazy_exports(
 
 
 @click.group(
+    cls=AppGroup,
     commands=[
         *(running.init, running.migrate, running.demo, running.consume, running.work, running.make_key),
         *(reading.doctor, reading.status, reading.tasks, reading.show, reading.tail, reading.verify),
@@ -40,10 +42,12 @@ __getattr__, __dir__ = lazy_exports(
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="result-inbox")
-def main() -> None:
+@app_option
+def main(app: str | None) -> None:
     """Write Orbit's task results into your own MySQL database, each exactly once.
 
     Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
+    Or name a Celery app that has the setting receiver_database_url, as in `receiver -A shop:celery status`.
     After `receiver init --embedded`, that is all. A separate Orbit also needs ORBIT_URL and ORBIT_CREDENTIALS_FILE.
     Without ORBIT_SUBSCRIPTION_ID, the commands use the subscription that was made for this name and queue.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.

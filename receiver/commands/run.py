@@ -14,16 +14,17 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger, importing_application
-from orbit.runtime.output import OutputFailed
+from orbit.runtime.output import OutputFailed, reserve_stdout
 from orbit.runtime.process import loop
 from orbit.runtime.process.journal import as_error
 from orbit.sdk import InvalidConfiguration, OrbitClient
 from orbit.sdk.greenlets import separate_loops
+from orbit.terminal.app import named_app
 from receiver.commands.errors import expected, sentence
 from receiver.commands.orbit import SERVICES, orbit_variables
 from receiver.django.config import from_django
 from receiver.embedded.child import EmbeddedFailed
-from receiver.settings import DSN_VARIABLE, WRONG, load, load_consume
+from receiver.settings import DSN_VARIABLE, WRONG, check_orbit_is_named, load, load_consume
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -47,12 +48,23 @@ _log: Final = get_logger(__name__)
 
 
 def prepare(command: str, function: str, log_level: str | None) -> None:
-    """Add Django's settings to the environment, and configure the log. `command` is the name of a module here."""
+    """Add the app's settings to the environment, and configure the log. `command` is the name of a module here."""
+    if command not in SERVICES:
+        reserve_stdout()
     if command != "work":  # with --reload, its child must read Django's settings anew
-        stores = not _STORING.isdisjoint({command, f"{command}.{function}"})
-        os.environ.update(read_settings(partial(from_django, stores=stores)))
+        _add_settings(stores=not _STORING.isdisjoint({command, f"{command}.{function}"}))
     if log_level is not None or command in _GROUPS:
         configure_logging(log_level or "WARNING", prints_data=command not in SERVICES)
+
+
+def _add_settings(*, stores: bool) -> None:
+    """Add Django's settings to the environment, and those of the app in --app."""
+    given = named_app()
+    os.environ.update(read_settings(partial(from_django, stores=stores and not given)))
+    if given:
+        from receiver.commands.application import full_name, use_app  # only now is an App needed
+
+        read_settings(lambda _: use_app(full_name(given)))
 
 
 def current_options() -> Mapping[str, Any]:
@@ -78,12 +90,19 @@ def reach_embedded() -> Mapping[str, str]:
 
 
 def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
-    """Add Django's settings to the environment of a command of `orbit`, and return its variables.
+    """Add the app's settings to the environment of a command of `orbit`, and return its variables.
 
     With `starts_node`, these lead to an embedded Orbit, if the database has one.
     """
-    os.environ.update(read_settings(partial(from_django, stores=False)))
-    return reach_embedded() if starts_node else os.environ
+    if starts_node:
+        reserve_stdout()
+    _add_settings(stores=False)
+    if not starts_node:
+        return os.environ
+    variables = reach_embedded()
+    with errors_end_the_command():
+        check_orbit_is_named(variables)
+    return variables
 
 
 @contextmanager

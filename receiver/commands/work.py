@@ -13,26 +13,24 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.process.lifetime import show_crashes
 from orbit.runtime.records import DETAILS_VARIABLE
-from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.runtime.task_logs import escaped
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import DRAIN_S as TASKS_DRAIN_S
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
-from orbit.sdk.usercode.django import load_in_project
-from orbit.sdk.usercode.named import NotFound
+from orbit.terminal.app import named_app
 from orbit.terminal.options import LONGEST_DRAIN
 from receiver.app.definition import App
 from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
+from receiver.commands.application import full_name, use_app
 from receiver.commands.errors import log_end
 from receiver.commands.ignored import doubt_about_retention, warn_of_ignored
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
@@ -40,17 +38,15 @@ from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_se
 from receiver.commands.serving import dashboard_of
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
-from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
+from receiver.django.config import APP_NAME, from_django, is_debug
 from receiver.django.installed import is_running
 from receiver.encryption.keys import encrypts_all
-from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE
-from receiver.handler.function import is_handler_named
 from receiver.outbox.revoked import Revoked
 from receiver.settings import load_consume, warn_of_exposure
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Sequence
     from datetime import timedelta
 
     from orbit.runtime.monitor import Address
@@ -83,18 +79,13 @@ def work(
     wait: bool,
 ) -> None:
     """Load the App, and run it until a signal arrives."""
-    if name and celery_app:
+    if sum(map(bool, (name, celery_app, named_app()))) > 1:
         raise click.UsageError("name the app only once, as MODULE:APP or with --app")
     if reload:
         raise SystemExit(run_with_reload(_stop_s(_drain_s(drain, waits_for_tasks=False))))
     requests = take_requests()
     show_crashes()
-    unnamed = not (name or celery_app or os.environ.get(VARIABLE))
-    os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
-    if celery_app:
-        name = read_settings(lambda _: _find_celery_app(celery_app))
-    os.environ[VARIABLE] = read_settings(partial(_app_name, name))
-    os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
+    _load_app(name, celery_app or named_app())
     # Django's settings can have their variables.
     beat, http, page, page_buttons, wait = itemgetter("beat", "http", "page", "page_buttons", "wait")(current_options())
     if scheduler and not beat:
@@ -135,14 +126,16 @@ def work(
         fail("stopped before the drain was complete", FAILURE)
 
 
-def _find_celery_app(given: str) -> str:
-    """Return `module:name` for the value of --app. Raises SettingsError."""
-    try:
-        with needing("celery"):
-            from receiver.celery.apps import name_of_app
-    except MissingExtra as error:
-        raise SettingsError("--app", str(error)) from None
-    return name_of_app(given)
+def _load_app(name: str | None, option: str | None) -> None:
+    """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment."""
+    unnamed = not (name or option or os.environ.get(VARIABLE))
+    os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
+    if option:
+        name = read_settings(lambda _: full_name(option))
+    name = name or os.environ.get(VARIABLE) or (APP_NAME if is_running() else None)
+    if name is None:
+        raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
+    read_settings(lambda _: use_app(name))
 
 
 def _drain_s(given: timedelta | None, *, waits_for_tasks: bool) -> float:
@@ -154,24 +147,6 @@ def _drain_s(given: timedelta | None, *, waits_for_tasks: bool) -> float:
 def _stop_s(drain_s: float) -> float:
     """Return how long the process may take to stop."""
     return max(DRAIN_S, drain_s + HARD_STOP_S)
-
-
-def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
-    """Return the name of the app, after importing it. Raises SettingsError."""
-    handler = variables.get(VARIABLE)
-    name = given or handler or (APP_NAME if is_running() else None)
-    if name is None:
-        raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
-    try:
-        app = as_handler(load_in_project(name))
-    except NotFound as error:
-        raise SettingsError(name, str(error)) from None
-    # `receiver replay` would otherwise store the app's results with a handler that does not know them.
-    if handler and not (isinstance(app, App) and is_handler_named(app, handler)):
-        raise SettingsError(VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)')
-    if not isinstance(app, App):
-        raise SettingsError(name, "is not an App, and no Celery app")
-    return name
 
 
 async def _work(

@@ -2,5 +2,6 @@
 
 names       the receiver's default name, and the variable of its DSN
 logins      which DSN gets its user and password from Django's backend
+url         a URL of SQLAlchemy as a DSN
 retention   how long tasks are kept, and how a person writes that
 """

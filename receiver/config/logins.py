@@ -6,17 +6,20 @@ every child process would inherit it. So the DSN only has what DATABASES has, an
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
-from orbit.runtime.settings import Environment
-from receiver.config.names import DSN_VARIABLE
+from orbit.runtime.settings import Environment, SettingsError
+from receiver.config.names import DSN_VARIABLE, URL_SETTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 BACKEND: Final = "Django's database backend"
 
+_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _backends: Final[dict[str, Callable[[], str]]] = {}
 
 
@@ -30,10 +33,22 @@ def has_backend(variables: Mapping[str, str]) -> bool:
     return variables.get(DSN_VARIABLE) in _backends
 
 
+def zone_after(init_command: str) -> str:
+    """Return the zone of the application's NOW(). Neither Django nor SQLAlchemy sets one for MySQL."""
+    zone = _ZONE.search(init_command)
+    return zone[1] if zone else SERVER_ZONE
+
+
 def load_dsn(variables: Mapping[str, str]) -> DSN:
     """Read the DSN of the receiver's database. It must contain a database name. Raises SettingsError and InvalidDSN."""
     environment = Environment(variables)
-    text = environment.secret(DSN_VARIABLE)
+    text = environment.optional_secret(DSN_VARIABLE)
+    if text is None:
+        raise SettingsError(
+            DSN_VARIABLE,
+            f"is not set; set it or {DSN_VARIABLE}_FILE, or give your Celery app the setting {URL_SETTING}, and name"
+            " the app with -A before the command",
+        )
     if has_backend(variables):
         return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND)
     return DSN.parse(text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))

@@ -1,6 +1,11 @@
-"""The name under which a receiver stores its results, and the variable that names its database."""
+"""The name under which a receiver stores its results, and the settings that name its database."""
 
 from typing import Final
 
 DEFAULT_NAME: Final = "task-result-view"
 DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
+URL_SETTING: Final = "receiver_database_url"
+"""A setting of Celery. Celery hides its value in `inspect conf` and `report`, because the name has "database"."""
+
+dsns_from_celery: Final[set[str]] = set()
+"""The DSNs that were made of that setting, so that a message about one can name its source."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from contextlib import suppress
 from datetime import timedelta
@@ -12,14 +11,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
-from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
-from receiver.config.logins import BACKEND, use_backend
+from receiver.config.logins import BACKEND, use_backend, zone_after
 from receiver.django.installed import (
     ALIAS_SETTING,
     APP,
@@ -41,7 +39,6 @@ APP_NAME: Final = "receiver.django:app"
 
 _NO_VARIABLES: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
 """These stay Django's settings. One is a dict, and the keys must not reach every program that a task starts."""
-_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
 
 
@@ -179,9 +176,7 @@ def dsn_of(database: Mapping[str, Any]) -> str:
     if not port.isdecimal() and not host.startswith("/"):
         raise SettingsError("PORT in DATABASES", "must be a number, such as 3306")
     address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    # Django does not set a zone for MySQL, so its NOW() is in that of the server.
-    zone = _ZONE.search(_value(database, None, "init_command"))
-    query = {"time_zone": zone[1] if zone else SERVER_ZONE}
+    query = {"time_zone": zone_after(_value(database, None, "init_command"))}
     query |= {one: _value(database, None, one) for one in _TLS if options.get(one)}
     if ssl := options.get("ssl"):
         given = ssl if isinstance(ssl, dict) else {}

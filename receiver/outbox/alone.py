@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -25,8 +25,8 @@ class DSNConnections(OwnConnections):
     error = pymysql.MySQLError
     retry_on = (pymysql.MySQLError,)
 
-    def __init__(self) -> None:
-        self.database = Environment(os.environ).secret(DSN_VARIABLE)
+    def __init__(self, variables: Mapping[str, str] = os.environ) -> None:
+        self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
         """Like `commit`, but raises `failure` after any error of the database."""

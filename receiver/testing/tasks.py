@@ -68,13 +68,13 @@ async def run_tasks(
     is left for the next call, so that a task that submits itself again comes to an end.
 
     A task's exception is raised here. With `raise_errors=False`, the task gets its further attempts at once instead,
-    and ends as it would in Orbit, so that `on_failure` is called. The only default of `dsn` is Django's test database.
-    Safe to cancel, but a task's thread goes on.
+    and ends as it would in Orbit, so that `on_failure` is called. The default of `dsn` is Django's test database or
+    Celery's `receiver_database_url`, and never the environment's. Safe to cancel, but a task's thread goes on.
     """
     separate_loops()
     app = as_handler(app)
     app.discover()
-    dsn = dsn or await dsn_of_async_tests()
+    dsn = dsn or _dsn_in_celery(app) or await dsn_of_async_tests()
     events: list[Event] = []
     async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
         while tasks := await _waiting(lane, name or receiver_name(), delayed=not events):
@@ -95,6 +95,14 @@ async def run_tasks(
                 store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
                 await (store() if raise_errors else _deliver(lane, events[-1], store))
     return events
+
+
+def _dsn_in_celery(app: App) -> str | None:
+    if app.celery is None:
+        return None
+    from receiver.celery.database import dsn_in
+
+    return dsn_in(app.celery)
 
 
 async def _is_revoked(app: App, revoked: Revoked, task: SubmitTask, key: str) -> bool:
@@ -126,8 +134,11 @@ def run_tasks_sync(
     app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
 ) -> list[Event]:
     """`run_tasks` for a test that is not async."""
-    as_handler(app).discover()  # here, because an import may use Django's ORM
-    return asyncio.run(run_tasks(app, dsn=dsn or dsn_of_tests(), name=name, raise_errors=raise_errors))
+    app = as_handler(app)
+    app.discover()  # here, because an import may use Django's ORM
+    return asyncio.run(
+        run_tasks(app, dsn=dsn or _dsn_in_celery(app) or dsn_of_tests(), name=name, raise_errors=raise_errors)
+    )
 
 
 async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:

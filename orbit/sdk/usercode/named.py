@@ -56,23 +56,26 @@ def load_named(name: str) -> object:
     try:
         found: object = importlib.import_module(module_name)
     except Exception as error:  # noqa: BLE001 - the module can do anything
-        raise _not_imported(module_name, error) from None
+        raise not_imported(error, module_name) from None
     try:
         for part in path.split("."):
             found = getattr(found, part)
     except AttributeError:
         raise NotFound(f"cannot be imported: {shadowed(module_name) or f'{module_name} has no {part}'}") from None
     except Exception as error:  # noqa: BLE001 - so can its `__getattr__`
-        raise _not_imported(module_name, error) from None
+        raise not_imported(error, module_name) from None
     return found
 
 
-def _not_imported(module_name: str, error: Exception) -> NotFound:
-    if isinstance(error, ModuleNotFoundError):
+def not_imported(error: Exception, module_name: str = "") -> NotFound:
+    """Describe the failure of an import, without the text of an exception that is not ours."""
+    if isinstance(error, ModuleNotFoundError) and error.name:
         problem = shadowed(module_name) or f"there is no module {error.name}; it is searched in the current folder too"
         itself = f"{module_name}.".startswith(f"{error.name}.")
         return NotFound(f"cannot be imported: {problem}", None if itself else error)
     # The traceback of a SyntaxError has no line of the module.
     line = f"{error.filename}:{error.lineno}" if isinstance(error, SyntaxError) and error.filename else line_of(error)
     said = f": {text}" if (text := own_text(error)) else ""
+    if not said and isinstance(error, ImportError) and error.name:
+        said = f": the module {error.name} lacks a name, is in a circular import, or cannot be loaded"
     return NotFound(f"cannot be imported: {class_name(error)} at {line}{said}", error)

@@ -18,6 +18,7 @@ from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control.replies import text_of
+from receiver.celery.database import database_variables
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
@@ -78,7 +79,7 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
 
 @contextmanager
 def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
-    dsn = _dsn_of_django() if is_configured() else load_dsn(os.environ)
+    dsn = _dsn_of_django() if is_configured() else load_dsn(database_variables())
     try:
         with single_connection(dsn, autocommit=autocommit, lock_s=_WAIT_S, answer_s=2 * _WAIT_S) as connection:
             yield connection.cursor()

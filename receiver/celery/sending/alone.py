@@ -14,6 +14,7 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import SettingsError
+from receiver.celery.database import database_variables
 from receiver.celery.sending import outages
 from receiver.django.installed import alias, is_configured
 
@@ -32,7 +33,7 @@ def own_connections() -> OwnConnections:
         return DjangoConnections()
     from receiver.outbox.alone import DSNConnections
 
-    return DSNConnections()
+    return DSNConnections(database_variables())
 
 
 def commit(row: dict[str, Any] | None, before: Sequence[Write]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +10,7 @@ from sqlalchemy.exc import IntegrityError
 
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
+from receiver.celery.database import database_variables
 from receiver.config.names import DSN_VARIABLE
 from receiver.handler.current import CURRENT
 from receiver.outbox import tenants
@@ -50,7 +50,7 @@ def write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> 
 def _configured_database(*, needed: bool) -> str | None:
     """A process that only sends with `joining` need not have the workers' DSN, or be allowed to read its file."""
     try:
-        return _database_in(Environment(os.environ).secret(DSN_VARIABLE))
+        return _database_in(Environment(database_variables()).secret(DSN_VARIABLE))
     except ValueError as error:
         if needed:
             raise SettingsError(tenants.VARIABLE, f"needs the workers' database: {error}") from None

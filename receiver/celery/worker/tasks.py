@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 from celery.app import trace
 
 from orbit.protocol.celery_names import name_of
-from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.handlers import register
 from orbit.sdk.runner.service import registry_of
-from orbit.sdk.usercode.named import NotFound
+from orbit.sdk.usercode.named import not_imported
 from receiver.app import exactly_once
 from receiver.app.encrypted import for_key
 from receiver.app.queues import version_of
@@ -69,8 +68,7 @@ class Tasks:
         try:
             self._celery.loader.init_worker()
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
-            problem = f"cannot be imported: {class_name(error)} at {line_of(error)}"
-            raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
+            raise SettingsError("Celery's tasks", str(not_imported(error))) from None
         trace.setup_worker_optimizations(self._celery, Run.hostname)
         for name in (CARRIER, LARGE):
             app.on(name)(self._pass_on)

@@ -27,7 +27,8 @@ async def orbit(*words, variables):
 
 async def test_without_the_choice_a_missing_url_stays_an_error(own_database):
     before, _, after = await ran("status", "init", f"work {APP}", variables=own_database.variables)
-    assert [(one.code, one.said) for one in (before, after)] == [(2, ["error: ORBIT_URL: is not set"])] * 2
+    reason = "is not set, and the database has no embedded Orbit; to create one, run: receiver init --embedded"
+    assert [(one.code, one.said) for one in (before, after)] == [(2, [f"error: ORBIT_URL: {reason}"])] * 2
 
 
 async def test_the_settings_of_a_separate_orbit_are_never_taken_for_an_embedded_one(own_database, separate):

@@ -1,0 +1,112 @@
+"""The database that Celery's setting `receiver_database_url` names. In a Django project, DATABASES does that instead.
+
+A process has one database for its tasks. kombu does not tell a transport which app sends a message, and a task's next
+steps commit with its outcome. So apps that name different databases are refused, and nothing is guessed.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from celery._state import _get_active_apps
+
+from orbit.runtime import advice
+from orbit.runtime.settings import Environment, SettingsError
+from receiver.config.names import DSN_VARIABLE, URL_SETTING, dsns_from_celery
+from receiver.django.installed import is_configured
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+def dsn_in(celery: Any) -> str | None:
+    """Return the DSN for an app's setting, or None if it has none. Raises SettingsError and InvalidDSN."""
+    url = celery.conf.get(URL_SETTING)
+    if not url or is_configured():
+        return None
+    return _translate(url) if url.__hash__ else _translate.__wrapped__(url)
+
+
+@lru_cache(maxsize=16)
+def _translate(url: object) -> str:
+    from receiver.config.url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
+
+    dsns_from_celery.add(dsn := dsn_of_url(url))
+    return dsn
+
+
+def from_celery(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the DSN's variable if it is not set, and an app names the database. Raises SettingsError and InvalidDSN.
+
+    As with Django, a variable that is set can give another account or address, but not another database.
+    """
+    dsn = _dsn_of_process()
+    if dsn is None:
+        return {}
+    given = Environment(variables).optional_secret(DSN_VARIABLE)
+    if given is None:
+        return {DSN_VARIABLE: dsn}
+    if given != dsn:
+        from orbit.mysql.dsn import DSN
+
+        if DSN.parse(given, source=DSN_VARIABLE).database != DSN.parse(dsn).database:
+            raise SettingsError(DSN_VARIABLE, f"is not the database in Celery's setting {URL_SETTING}; unset it")
+    return {}
+
+
+def database_variables() -> Mapping[str, str]:
+    """Return variables that have the DSN for a sender, and maybe nothing else. Raises SettingsError and InvalidDSN."""
+    variables = from_celery(os.environ) or os.environ
+    if not (variables.get(DSN_VARIABLE) or variables.get(f"{DSN_VARIABLE}_FILE")):
+        raise SettingsError(DSN_VARIABLE, f"is not set; set it, {DSN_VARIABLE}_FILE, or Celery's setting {URL_SETTING}")
+    return variables
+
+
+def variables_of(celery: Any) -> dict[str, str]:
+    """Return a copy of the environment with the app's database, and let advised commands name the app.
+
+    Raises SettingsError and InvalidDSN.
+    """
+    found = from_celery(os.environ)
+    if found and advice.program is None:
+        advice.name_app(_name_of(celery))
+    return {**os.environ, **found}
+
+
+def _dsn_of_process() -> str | None:
+    if len(dsns := _dsns_of_apps()) > 1:
+        _collect_once(frozenset(dsns))
+        dsns = _dsns_of_apps()
+    if len(dsns) > 1:
+        raise SettingsError(
+            URL_SETTING,
+            f"differs between the Celery apps {' and '.join(sorted(dsns.values()))}, but a process has one database for"
+            " its tasks; give them the same URL, or call close() on an app that is no longer used",
+        )
+    return next(iter(dsns), None)
+
+
+@lru_cache(maxsize=1)
+def _collect_once(_conflict: frozenset[str]) -> None:
+    """Celery lists an app until it is collected, such as that of an earlier test. This is too slow for each task."""
+    gc.collect()
+
+
+def _dsns_of_apps() -> dict[str, str]:
+    """Return each DSN with the name of an app that has it."""
+    return {dsn: str(app.main) for app in list(_get_active_apps()) if (dsn := dsn_in(app))}
+
+
+def _name_of(celery: Any) -> str:
+    """Return `module:name`, or a placeholder for an app that a factory has made."""
+    for module_name, module in list(sys.modules.items()):
+        # The exact type, because a look at a lazy module would import it.
+        if type(module) is type(sys) and not module_name.startswith(("__", "celery.")):
+            for name, value in list(vars(module).items()):
+                if value is celery:
+                    return f"{module_name}:{name}"
+    return "MODULE:APP"
