@@ -8,7 +8,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-from docs.site import commands, names, operations, pages
+from docs.site import commands, names, operations, pages, schemas
 
 ROOT = Path(__file__).parents[2]
 GENERATED: dict[str, Callable[[], str]] = {
@@ -16,6 +16,8 @@ GENERATED: dict[str, Callable[[], str]] = {
     "docs/reference/api-sdk.md": partial(names.render, names.SDK),
     "docs/reference/cli.md": commands.render,
     "docs/reference/http-operations.md": operations.render,
+    "docs/reference/messages-worker.md": partial(schemas.render, "worker.schema.json"),
+    "docs/reference/messages-events.md": partial(schemas.render, "events.schema.json"),
 }
 
 

@@ -2,12 +2,9 @@
 
 import json
 from collections.abc import Iterator
-from typing import Any
 
+from docs.site.schemas import Schema, sections, table, type_of
 from orbit.server.web.http import openapi, routes
-
-Schema = dict[str, Any]
-_CONSTRAINTS = ("default", "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "maxProperties")
 
 
 def render() -> str:
@@ -18,13 +15,7 @@ def render() -> str:
         blocks.append(f"### `{endpoint.method} {endpoint.path}`")
         blocks += _operation(document["paths"][endpoint.path][endpoint.method.lower()])
     blocks.append("## Schemas")
-    for name, schema in sorted(document["components"]["schemas"].items()):
-        blocks += [f"### {name}", schema.get("description", "")]
-        fields = [
-            {"name": field, "schema": value, "required": field in schema.get("required", ())}
-            for field, value in schema.get("properties", {}).items()
-        ]
-        blocks.append(_table(fields) if fields else _type(schema))
+    blocks += sections(dict(sorted(document["components"]["schemas"].items())))
     return "\n\n".join(blocks)
 
 
@@ -32,7 +23,7 @@ def _operation(operation: Schema) -> Iterator[str]:
     yield operation["summary"]
     yield operation["description"]
     if parameters := operation.get("parameters"):
-        yield _table(parameters)
+        yield table(parameters)
     if body := operation.get("requestBody"):
         yield f"Request body{'' if body.get('required') else ' (optional)'}: {_content(body)}"
     for status, response in operation["responses"].items():
@@ -41,29 +32,4 @@ def _operation(operation: Schema) -> Iterator[str]:
 
 
 def _content(message: Schema) -> str:
-    return _type(message["content"]["application/json"]["schema"])
-
-
-def _table(fields: list[Schema]) -> str:
-    rows = ["| name | type | required | notes |", "| --- | --- | --- | --- |"]
-    for field in fields:
-        schema = field["schema"]
-        name = f"`{field['name']}`" + (f" ({field['in']})" if "in" in field else "")
-        description = field.get("description", schema.get("description", "")).replace("\n", " ")
-        limits = ", ".join(f"{key} `{json.dumps(schema[key])}`" for key in _CONSTRAINTS if key in schema)
-        rows.append(f"| {name} | {_type(schema)} | {'yes' if field.get('required') else ''} | {description} {limits} |")
-    return "\n".join(rows)
-
-
-def _type(schema: Schema) -> str:
-    if "$ref" in schema:
-        name = schema["$ref"].rpartition("/")[2]
-        return f"[{name}](#{name.lower()})"
-    if "enum" in schema:
-        return ", ".join(f"`{value}`" for value in schema["enum"])
-    if "items" in schema:
-        return f"array of {_type(schema['items'])}"
-    if choices := schema.get("anyOf", schema.get("oneOf")):
-        return " or ".join(map(_type, choices))
-    kinds = schema.get("type", "any JSON")
-    return kinds if isinstance(kinds, str) else " or ".join(kinds)
+    return type_of(message["content"]["application/json"]["schema"])

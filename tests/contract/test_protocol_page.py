@@ -16,7 +16,7 @@ from orbit.protocol.json.strict import parse
 from orbit.protocol.session.frame import ACK, ERROR
 from orbit.protocol.session.phases import TRANSITIONS, Kind, Phase
 from orbit.protocol.worker import frames as worker_frames
-from orbit.protocol.worker.attempt import RECEIPTS, Decision, Finish, Outcome
+from orbit.protocol.worker.attempt import Decision, Finish, Outcome
 from tests.support.contract.corpus import SchemaCorpus
 from tests.support.contract.pages import WORKER_PAGE, replay
 from tests.support.wire.worker_conversations import attempt
@@ -26,26 +26,6 @@ CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("worker.schema.json"))
 VOCABULARY = worker_frames.VOCABULARY
 CONVERSATIONS = PAGE.conversations(VOCABULARY)
 A_TASK, LOST, AGAIN, ZOMBIE, SUBMITTED, REFUSED = CONVERSATIONS
-
-# The page's name of each body, and the definitions that make it up.
-BODIES = {
-    "hello": ["hello"],
-    "capability": ["capability"],
-    "welcome": ["welcome", "confirmedWelcome"],
-    "capacity": ["capacity"],
-    "assignment": ["assignment"],
-    "assignedTask": ["assignedTask"],
-    "attempt": ["attempt"],
-    "lease": ["leaseActive", "leaseInactive"],
-    "commandResult": ["resultApplied", "resultEvidence"],
-    "receipt": ["receiptGranted", "receiptFinished", "receiptEvidence"],
-    "finish": ["finishSucceeded", "finishFailed", "finishLater", "finishOther"],
-    "submit": ["submit"],
-    "submitted": ["submitted"],
-    "recall": ["recall"],
-    "recalled": ["recalled"],
-    "cancellation": ["cancellation"],
-}
 
 
 def plain(cell: str) -> list[str]:
@@ -100,28 +80,6 @@ def test_the_table_of_messages_is_the_vocabulary() -> None:
         "task.cancel": ("server", ["cancellation"], ["nothing"]),
     }
     assert {"task.assign", "task.cancel"} == VOCABULARY.pushes.keys()
-
-
-@pytest.mark.parametrize("name", BODIES)
-def test_the_table_of_a_body_has_its_members_and_says_which_are_optional(name: str) -> None:
-    parts = [CORPUS.document["$defs"][part] for part in BODIES[name]]
-    declared = {member for part in parts for member, inner in part["properties"].items() if inner is not False}
-    required = set.intersection(*(set(part["required"]) for part in parts))
-    rows = PAGE.table(f"| `{name}` | form")
-    assert [member for cell, _, _ in rows for member in plain(cell)] == [
-        member for member in dict.fromkeys(one for part in parts for one in part["properties"]) if member in declared
-    ]
-    assert {cell.strip("`") for cell, form, _ in rows if not form.startswith("optional")} == required
-
-
-def test_the_table_of_receipts_is_the_code() -> None:
-    header = "| operation | disposition | `lease_until` | `decision` | `next_available_at` |"
-    said = {(one, two): cells for one, two, *cells in PAGE.table(header)}
-    members = ("lease_until", "decision", "next_available_at")
-    assert said == {
-        key: ["required" if m in extra.required else "optional" if m in extra.optional else "absent" for m in members]
-        for key, extra in RECEIPTS.items()
-    }
 
 
 def test_the_table_of_outcomes_is_what_a_report_may_say() -> None:

@@ -2,7 +2,7 @@
 
 import re
 
-from docs.site import commands, pages
+from docs.site import commands, pages, schemas
 from tests.support.checkout import ROOT
 
 
@@ -29,3 +29,10 @@ def test_the_command_reference_has_nested_and_lazily_loaded_commands():
     sections = dict(re.findall(r"^#+ ([^\n]+)\n\n```text\n(.*?)```", commands.render(), re.DOTALL | re.MULTILINE))
     assert "--include-discarded" in sections["receiver quarantine retry"]
     assert "--lanes" in sections["orbit serve"]
+
+
+def test_the_message_reference_has_nested_constant_and_forbidden_fields():
+    page = schemas.render("worker.schema.json")
+    assert "| `description.queue_names[].capabilities` | array of [capability](#capability) | yes |" in page
+    assert '| `type` | `"task.start"` | yes |' in page
+    assert "| `reply_to` | not allowed |  |" in page
