@@ -8,7 +8,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-from docs.site import commands, names, operations, pages, schemas
+from docs.site import commands, metrics, names, operations, pages, schemas
 
 ROOT = Path(__file__).parents[2]
 GENERATED: dict[str, Callable[[], str]] = {
@@ -18,6 +18,7 @@ GENERATED: dict[str, Callable[[], str]] = {
     "docs/reference/http-operations.md": operations.render,
     "docs/reference/messages-worker.md": partial(schemas.render, "worker.schema.json"),
     "docs/reference/messages-events.md": partial(schemas.render, "events.schema.json"),
+    "docs/reference/metrics-list.md": metrics.render,
 }
 
 

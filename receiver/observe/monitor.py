@@ -1,6 +1,6 @@
 """The pages for monitoring a running receiver: `/metrics`, `/livez` and `/readyz`.
 
-docs/reference/metrics.md explains each metric and each check.
+docs/reference/metrics.md explains each check. The manual's list of metrics is generated from the help texts.
 """
 
 from __future__ import annotations
@@ -206,14 +206,17 @@ class Monitor:
     def _of_beat(self, lease: Lease | None) -> Iterator[Metric]:
         yield metrics.gauge(
             "receiver_beat_in_charge",
-            "1 while this worker runs Celery's scheduler; 0 if it was the last one, or if the scheduler fails.",
+            "1 for the worker that runs Celery's scheduler; 0 for the last one if there is no leader or it fails."
+            " Absent before the first --beat, and after `receiver dismiss`.",
             {} if lease is None else {lease.holder.worker: is_working(lease)},
             "worker",
         )
 
     def _of_outbox(self, unsent: tuple[Summary, Overview] | None) -> Iterator[Metric]:
         yield metrics.counter(
-            "receiver_outbox_submitted_total", "Tasks of the outbox that Orbit has accepted.", self.relay.submitted
+            "receiver_outbox_submitted_total",
+            "Outbox tasks that Orbit has accepted from this instance. A resent task counts twice.",
+            self.relay.submitted,
         )
         if unsent is not None:
             summary, flows = unsent
@@ -225,7 +228,8 @@ class Monitor:
             )
             yield metrics.gauge(
                 "receiver_outbox_oldest_waiting_seconds",
-                "The age of the oldest waiting task.",
+                "Age of the oldest waiting task, excluding the time for which a delayed one lets others pass."
+                " A task with `after` counts while its check is overdue.",
                 max(summary.behind_s, flows.unchecked_s),
             )
             yield metrics.gauge(
@@ -249,7 +253,8 @@ class Monitor:
         counts, tally, load = self.consumer.counts, self.tally, self.lanes.load
         yield metrics.counter(
             "receiver_events_total",
-            "Events by outcome.",
+            "Events by outcome: applied, stale, duplicate, event_conflict, version_conflict, invalid, handler_failed,"
+            " unconfirmed, unavailable.",
             {str(outcome): tally.outcomes[outcome] for outcome in Outcome},
             "outcome",
         )
@@ -260,7 +265,9 @@ class Monitor:
             "result",
         )
         yield metrics.histogram(
-            "receiver_event_age_seconds", "Time from the change of a task to the COMMIT of its event.", tally.ages
+            "receiver_event_age_seconds",
+            "Time from the change of a task to the COMMIT of its event. Needs synchronised clocks.",
+            tally.ages,
         )
         yield metrics.histogram(
             "receiver_apply_duration_seconds", "Time from taking an event to its COMMIT.", tally.durations
@@ -287,14 +294,19 @@ class Monitor:
         )
         if self.loss.missing is not None:
             lost = self.loss.missing + self.loss.gone
-            yield metrics.gauge("receiver_missing_events", "At least so many acknowledged events are not stored.", lost)
+            yield metrics.gauge(
+                "receiver_missing_events",
+                "A lower bound on acknowledged events that are not stored. Those that Orbit has removed count until"
+                " `receiver dismiss`. Absent before the first check.",
+                lost,
+            )
         if waiting is not None:
             yield metrics.gauge(
                 "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", waiting
             )
         yield metrics.counter(
             "receiver_quarantine_failures_total",
-            "Refused events that could not be written to the quarantine.",
+            "Refused events that could not be written to the quarantine, usually because it is full.",
             self._keeper.failed,
         )
         yield metrics.counter(
@@ -310,18 +322,18 @@ class Monitor:
         )
         yield metrics.gauge(
             "receiver_oldest_unconfirmed_seconds",
-            "For how long the oldest of them has been in doubt; 0 without any.",
+            "Age of the oldest event whose COMMIT is unconfirmed; 0 without any.",
             self.health.oldest_doubt_s,
         )
         yield metrics.gauge(
             "receiver_inflight_events",
-            "Deliveries in hand: waiting for a place, being stored, or being acknowledged.",
+            "Deliveries in hand. Those that wait for a transaction count as storing, so waiting is always 0.",
             {"waiting": counts.waiting, "storing": counts.running, "acknowledging": counts.pending},
             "state",
         )
         yield metrics.counter(
             "receiver_acks_total",
-            "Acknowledgements by the platform's answer.",
+            "Acknowledgements by Orbit's response. A refused one came too late, so its event is redelivered.",
             {"accepted": counts.acknowledged, "refused": counts.refused},
             "result",
         )
@@ -331,10 +343,10 @@ class Monitor:
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
         stuck = self.health.outage or self.tally.handler_failure is not None
-        yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", stuck)
+        yield metrics.gauge("receiver_outage", "1 while events cannot be stored, or the handler keeps failing.", stuck)
         yield metrics.gauge(
             "receiver_db_pool_connections",
-            "Places for database connections, by use.",
+            "Slots of the connection pool, by use.",
             {"writing": load.writing, "reading": load.reading, "free": load.free},
             "state",
         )

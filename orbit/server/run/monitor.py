@@ -1,4 +1,4 @@
-"""The metrics of one node, and of the database that all nodes share. docs/reference/metrics.md explains each."""
+"""The metrics of one node, and of the database that all nodes share. The manual lists their help texts."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class Monitor:
         yield metrics.histogram("orbit_request_duration_seconds", "Time to answer an HTTP request.", tally.durations)
         yield metrics.gauge(
             "orbit_sessions",
-            "Open WebSockets by protocol.",
+            "Open WebSockets: pulse.worker.v1 for workers, pulse.events.v1 for consumers.",
             {one.SUBPROTOCOL: tally.sessions[one.SUBPROTOCOL] for one in (worker_frames, event_frames)},
             "protocol",
         )
@@ -110,21 +110,21 @@ class Monitor:
             "1 while nothing is written, because the database confirms no COMMIT.",
             pool.stalled,
         )
-        yield metrics.counter("orbit_group_commits_total", "Transactions for frequent commands.", groups.groups)
-        yield metrics.counter("orbit_group_commands_total", "Commands in these transactions.", groups.commands)
+        yield metrics.counter("orbit_group_commits_total", "Transactions that batch commands.", groups.groups)
+        yield metrics.counter("orbit_group_commands_total", "Commands in group commits.", groups.commands)
         yield metrics.counter(
-            "orbit_group_wait_seconds_total", "Time that these commands waited for their transaction.", groups.waited_s
+            "orbit_group_wait_seconds_total", "Time that commands waited for their group commit.", groups.waited_s
         )
         yield metrics.gauge(
             "orbit_db_pool_connections",
-            "Places for database connections, by use.",
+            "Slots of the connection pool, by use.",
             {"writing": pool.load.writing, "reading": pool.load.reading, "free": pool.load.free},
             "state",
         )
         yield metrics.counter("orbit_db_connects_total", "Database connections opened.", pool.tally.opened)
         yield metrics.gauge(
             "orbit_sweeper_last_pass_timestamp_seconds",
-            "When this node's sweeper last finished a pass, in Unix time; 0 if it never has.",
+            "Unix time of this node's last check for expired leases, normally every second; 0 before the first.",
             self._sweeper.last_pass,
         )
         yield metrics.counter(
@@ -135,7 +135,7 @@ class Monitor:
         )
         yield metrics.counter(
             "orbit_schedule_occurrences_total",
-            "Occurrences that this node submitted or skipped.",
+            "Occurrences that this node handled: submitted, missed, overlap.",
             {outcome: tally.occurrences[outcome] for outcome in ("submitted", "missed", "overlap")},
             "outcome",
         )
@@ -154,30 +154,36 @@ def _shared(depths: Depths) -> Iterator[Metric]:
             unacknowledged[one.queue, "LEASED"] += one.delayed
     yield metrics.gauge(
         "orbit_tasks",
-        "Tasks that have not ended.",
+        "Unfinished tasks: WAITING, LEASED, RUNNING, NEEDS_REVIEW.",
         {(one.name, state.value): number for one in depths.queues for state, number in one.tasks.items()},
         "queue",
         "state",
     )
     yield metrics.gauge(
         "orbit_tasks_to_review",
-        "Tasks that need review and that no retry has replaced.",
+        "Tasks that need review and that no retry has replaced, among each application's newest 10,000.",
         {one.name: one.to_review for one in depths.queues},
         "queue",
     )
     yield metrics.gauge(
         "orbit_oldest_waiting_task_seconds",
-        "For how long the oldest waiting task could have been started; 0 without any.",
+        "For how long the oldest waiting task could have been started, except in paused queue names; 0 without any.",
         {one.name: one.waiting_s for one in depths.queues},
         "queue",
     )
     yield metrics.gauge(
         "orbit_queue_paused", "1 if the queue is paused.", {one.name: one.paused for one in depths.queues}, "queue"
     )
-    yield metrics.gauge("orbit_deliveries", "Deliveries that are not acknowledged.", unacknowledged, "queue", "state")
+    yield metrics.gauge(
+        "orbit_deliveries",
+        "Open deliveries, except in paused subscriptions: PENDING, LEASED (including delayed ones), EXPIRED.",
+        unacknowledged,
+        "queue",
+        "state",
+    )
     yield metrics.gauge(
         "orbit_oldest_pending_delivery_seconds",
-        "Age of the oldest delivery that no consumer has; 0 without any.",
+        "Age of the oldest delivery that no consumer has, counted from the end of any delay; 0 without any.",
         pending_s,
         "queue",
     )

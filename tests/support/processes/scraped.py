@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.checkout import ROOT
+from docs.site.metrics import SOURCES, declared
 
 
 class Scraped(dict[str | tuple[str, ...], float]):
@@ -31,8 +29,6 @@ class Scraped(dict[str | tuple[str, ...], float]):
 
 
 def documented(prefix: str) -> dict[str, set[str]]:
-    """The same from the tables in docs/reference/metrics.md."""
-    rows = re.findall(
-        r"^\| `(\w+)(?:\{([\w, ]+)\})?` \|", (ROOT / "docs/reference/metrics.md").read_text(), re.MULTILINE
-    )
-    return {name: set(filter(None, labels.split(", "))) for name, labels in rows if name.startswith(prefix)}
+    """The same from the manual's list of metrics."""
+    metrics = (metric for source in SOURCES.values() for metric in declared(source))
+    return {metric.name: set(metric.labels) for metric in metrics if metric.name.startswith(prefix)}

@@ -6,6 +6,7 @@ import ast
 import re
 from typing import TYPE_CHECKING, Final
 
+from docs.site import metrics
 from receiver.inbox.outcome import Outcome
 from tests.support.checkout import ROOT
 
@@ -42,6 +43,5 @@ def test_the_page_has_every_event() -> None:
     assert listed == logged | EACH_OUTCOME
 
 
-def test_the_page_has_every_outcome() -> None:
-    (row,) = re.findall(r"^\| `receiver_events_total\{outcome\}` \| (.*) \|$", PAGE, re.MULTILINE)
-    assert re.findall(r"`(\w+)`", row) == [str(outcome) for outcome in Outcome]
+def test_the_list_of_metrics_has_every_outcome() -> None:
+    assert f"| counter | Events by outcome: {', '.join(Outcome)}. |" in metrics.render()
