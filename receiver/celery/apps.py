@@ -61,13 +61,13 @@ def sender_of(message: Message) -> Any:
 
 
 def name_of_app(given: str) -> str:
-    """Return `module:name` of the app that `celery -A` finds for a text without a colon. Raises SettingsError."""
+    """Return `module:name` of the app that `celery -A` finds for a name in another form. Raises SettingsError."""
     try:
         found = find_app(given)
     except Exception as error:  # noqa: BLE001 - the application's modules can do anything
         if isinstance(error, AttributeError) and given in sys.modules:
             raise SettingsError("--app", f"finds no Celery app in {given}; give it as module:name") from None
-        raise SettingsError(given, str(not_imported(error, given))) from None
+        raise SettingsError(f"--app {given}", str(not_imported(error, given))) from None
     for module in (given, f"{given}.celery", given.rpartition(".")[0]):
         for name, value in getattr(sys.modules.get(module), "__dict__", {}).items():
             if value is found:

@@ -19,7 +19,7 @@ from receiver.handler.function import is_handler_named
 
 def full_name(given: str) -> str:
     """Return `module:name` for the value of --app. Raises SettingsError."""
-    if ":" in given:
+    if given.count(":") == 1:
         return given
     try:
         with needing("celery"):

@@ -139,7 +139,10 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
             wanted |= step.shapes
     found = await read_tables(transaction, wanted)
     if not found.keys() & SHAPES.keys():
-        raise MigrationRefused("the database does not have the receiver's tables; run: receiver init")
+        raise MigrationRefused(
+            "the database does not have the receiver's tables; run `receiver init --embedded`, or with a separate"
+            " Orbit: receiver init"
+        )
     if hidden := [name for name, shape in found.items() if not shape.columns and shape is not VIEW]:
         raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
     differences = judge_shape(wanted, found)

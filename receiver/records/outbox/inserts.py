@@ -109,8 +109,8 @@ def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or
             return "the outbox has this key with other content: only if this is other work, give it its own key"
         case (1146, str(message)) if ".receiver_outbox'" in message:
             return (
-                f"the database has no outbox: use the receiver's, and run {migrate}. If this database is a tenant's,"
-                " set RECEIVER_SHARED_OUTBOX to 1"
+                f"the database has no outbox: use the receiver's, and run {migrate}. Without Django, a new database"
+                " needs `receiver init --embedded`. If this database is a tenant's, set RECEIVER_SHARED_OUTBOX to 1"
             )
         case (1146, str(message)):
             for table, feature in _NEEDED_FOR.items():
