@@ -30,7 +30,7 @@ __all__ = ["Backend", "Transport", "app_of", "joining", "on_failure", "on_succes
 if TYPE_CHECKING:
     from receiver.celery.apps import app_of, on_failure, on_success
     from receiver.celery.backend import Backend
-    from receiver.celery.sending.writing import joining
+    from receiver.celery.sending.joining import joining
     from receiver.celery.transport import Transport
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -39,6 +39,6 @@ else:
             "receiver.celery.apps": "app_of on_failure on_success",
             "receiver.celery.backend": "Backend",
             "receiver.celery.transport": "Transport",
-            "receiver.celery.sending.writing": "joining",
+            "receiver.celery.sending.joining": "joining",
         },
     )

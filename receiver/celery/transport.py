@@ -15,7 +15,7 @@ from receiver.celery.apps import sender_of
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
-from receiver.celery.sending import outages, writing
+from receiver.celery.sending import outages, pools, writing
 from receiver.celery.sending.refused import Features, NotOffered
 
 if TYPE_CHECKING:
@@ -34,6 +34,8 @@ _CLIENT: Final = (
     " receiver_tasks_waiting of `receiver work --http`"
 )
 _PURGING: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
+
+pools.grow_on_demand()
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types

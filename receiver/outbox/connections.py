@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from queue import Empty, Full, LifoQueue
+from threading import Semaphore
 from typing import Any, Final, TypeVar
 
 from receiver.outbox.outages import NoPrimary, is_waiting
@@ -25,6 +26,9 @@ ANSWER_S: Final = 2 * LOCK_S
 _IDLE_MOST: Final = 8
 _idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
 """Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
+_SENDERS_MOST: Final = 10
+_senders: Final[dict[int, Semaphore]] = {}
+"""By process, so that a thousand greenlets do not use up MySQL's connections. A holder waits for no other pool."""
 
 
 class OwnConnections(ABC):
@@ -52,7 +56,8 @@ class OwnConnections(ABC):
                 self._insert(row, connection, before)
                 cursor.execute("COMMIT")
 
-        self._borrow(write)
+        with nullcontext() if row is None else _senders.setdefault(os.getpid(), Semaphore(_SENDERS_MOST)):
+            self._borrow(write)
 
     def fetch(self, query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
         """Return the committed rows of a query from the primary. Raises `failure` after an error of the database.

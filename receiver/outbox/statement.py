@@ -129,11 +129,16 @@ class _Request:
             warnings.warn_explicit(NOT_EXECUTED, RuntimeWarning, self._file, self._line)
 
 
+def excuse_newest() -> None:
+    """Do not warn if the caller's last statement is never executed, because the application gets an error."""
+    if request := _NEWEST.get()():
+        request.excuse()
+
+
 @event.listens_for(Engine, "handle_error")
 def _explain(context: ExceptionContext) -> None:
     """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
-    if request := _NEWEST.get()():
-        request.excuse()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
+    excuse_newest()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
 

@@ -107,7 +107,7 @@ def reduced(tmp_path_factory):
     exports = tree.root / "orbit/sdk/__init__.py"
     exports.write_text(exports.read_text().replace('    "Welcome",\n', "").replace(", Welcome", ""))
     for name, old, new in (
-        ("receiver/celery/sending/writing.py", "def joining(session", "def joining(connection"),
+        ("receiver/celery/sending/joining.py", "def joining(session", "def joining(connection"),
         ("receiver/django/tasks.py", "class Aborted", "class GivenUp"),
         ("receiver/django/backend.py", "def get_result(", "def find_result("),
     ):

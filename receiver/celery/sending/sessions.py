@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import func, null
+from sqlalchemy import Connection, func, null
 from sqlalchemy.exc import IntegrityError
 
 from orbit.mysql.dsn import DSN
@@ -14,16 +15,60 @@ from receiver.celery.database import database_variables
 from receiver.config.names import DSN_VARIABLE
 from receiver.handler.current import CURRENT
 from receiver.outbox import tenants
-from receiver.outbox.statement import statement_before, statement_of
+from receiver.outbox.statement import excuse_newest, statement_before, statement_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
+
+    from sqlalchemy import Engine
+    from sqlalchemy.orm import Session
 
     from receiver.records.outbox.inserts import Write
 
 
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
     """Execute `before`, and then the INSERT of a row, whose result this returns. Raises what the session raises."""
+    try:
+        # `statement_of` changes its row, which is written again if a savepoint takes it back.
+        return _write(session, None if row is None else dict(row), before)
+    except BaseException:
+        excuse_newest()  # as after a cancellation or a timeout in the pool
+        raise
+
+
+def commit_beside(
+    session: Session,
+    held: Mapping[Engine | Connection, Connection],
+    writes: Sequence[tuple[dict[str, Any] | None, Sequence[Write]]],
+) -> None:
+    """Commit tasks for a session whose transaction has ended. Raises SQLAlchemy's errors.
+
+    This uses the connection that the session still holds, because the pool may have no second one. If the session is
+    bound to a connection with a transaction of its own, the tasks join that.
+    """
+    with ExitStack() as stack:
+        executor = _Beside(session, dict(held), stack)
+        for row, before in writes:
+            write(executor, row, before)
+
+
+class _Beside:
+    """Executes where a session would. A second session would call the application's listeners again."""
+
+    def __init__(self, session: Session, held: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
+        self._session, self._held, self._stack = session, held, stack
+
+    def execute(self, statement: Any, **options: Any) -> Any:
+        bind = self._session.get_bind(clause=statement)
+        connection = bind if isinstance(bind, Connection) else self._held.get(bind)
+        if connection is None or connection.closed:
+            connection = self._held[bind] = self._stack.enter_context(bind.engine.connect())
+        if not connection.in_transaction():
+            self._stack.enter_context(connection.begin())
+        return connection.execute(statement, **options)
+
+
+def _write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
     shared = tenants.is_shared()
     # A result function cannot leave the receiver's database.
     database = None if shared is False or CURRENT.get() is not None else _configured_database(needed=bool(shared))

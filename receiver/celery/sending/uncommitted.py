@@ -15,8 +15,12 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import Pool
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from sqlalchemy.orm import SessionTransaction
     from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState
+
+    from receiver.celery.sending.blocks import SentTask
 
 _INFO_KEY: Final = "receiver.celery.sending.uncommitted"
 _WARNING: Final = (
@@ -27,14 +31,25 @@ _WARNING: Final = (
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
 
+def warn_of(tasks: Iterable[SentTask]) -> None:
+    """Name the tasks that a close has dropped.
+
+    After an exception, the rollback is what the application wants. But a task that was sent after a commit may belong
+    to the rows of that commit.
+    """
+    is_raising = sys.exception() is not None
+    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.block.has_raised)}:
+        _standard_log.warning(_WARNING, ", ".join(sorted(names)))
+
+
 class _Uncommitted:
-    """The names of the tasks in the transaction of one connection."""
+    """The tasks in the transaction of one connection."""
 
     def __init__(self, connection: Connection) -> None:
-        self.names: list[str] = []
+        self.sent: list[SentTask] = []
         self.rolled_back = False
         self._savepoints: list[int] = []
-        """How many names there were when each open savepoint began."""
+        """How many tasks there were when each open savepoint began."""
         for name in ("begin", "begin_twophase", "commit", "commit_twophase"):
             event.listen(connection, name, self.forget)
         for name in ("rollback", "rollback_twophase"):
@@ -44,39 +59,38 @@ class _Uncommitted:
         event.listen(connection, "rollback_savepoint", self._on_rollback_savepoint)
 
     def forget(self, *_: object) -> None:
-        self.names, self._savepoints, self.rolled_back = [], [], False
+        self.sent, self._savepoints, self.rolled_back = [], [], False
 
     def warn(self) -> None:
-        if self.names and sys.exception() is None:  # after an exception, the rollback is what the application wants
-            _standard_log.warning(_WARNING, ", ".join(sorted(set(self.names))))
+        warn_of(self.sent)
         self.forget()
 
     def _on_rollback(self, *_: object) -> None:
         self.rolled_back = True
 
     def _on_savepoint(self, *_: object) -> None:
-        self._savepoints.append(len(self.names))
+        self._savepoints.append(len(self.sent))
 
     def _on_release(self, *_: object) -> None:
         del self._savepoints[-1:]
 
     def _on_rollback_savepoint(self, *_: object) -> None:
         # A savepoint that is not in the list began before the first task.
-        del self.names[self._savepoints.pop() if self._savepoints else 0 :]
+        del self.sent[self._savepoints.pop() if self._savepoints else 0 :]
 
 
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, _Uncommitted]] = WeakKeyDictionary()
 
 
-def watch(joined: Session | Connection, connection: Connection, name: str) -> None:
-    """Note that a task of this name was just written on `connection`, which is `joined` or belongs to it."""
+def watch(joined: Session | Connection, connection: Connection, task: SentTask) -> None:
+    """Note that a task was just written on `connection`, which is `joined` or belongs to it."""
     driver: Any = connection.connection.driver_connection
     if driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False):
         return  # the application sends its own BEGIN and COMMIT, of which SQLAlchemy knows nothing
     if connection not in _BY_CONNECTION:
         _BY_CONNECTION[connection] = _Uncommitted(connection)
     tasks = joined.info[_INFO_KEY] = connection.info[_INFO_KEY] = _BY_CONNECTION[connection]
-    tasks.names.append(name)
+    tasks.sent.append(task)
 
 
 @event.listens_for(Session, "after_rollback")

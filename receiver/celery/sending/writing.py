@@ -5,7 +5,6 @@ The modules that write are imported late: a sender with Django loads no SQLAlche
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -16,7 +15,7 @@ from kombu.exceptions import OperationalError
 from receiver.celery.messages import encrypted, large
 from receiver.celery.messages.conversion import submission
 from receiver.celery.messages.steps import is_successor
-from receiver.celery.sending import alone, collecting, misspelt, outages, refused
+from receiver.celery.sending import alone, blocks, collecting, misspelt, outages, refused
 from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_configured
 from receiver.handler.current import CURRENT
@@ -25,13 +24,11 @@ from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_o
 from receiver.records.outbox.inserts import Write
 
 if TYPE_CHECKING:
-    from sqlalchemy import Connection, Executable
-    from sqlalchemy.orm import Session
+    from sqlalchemy import Executable
 
     from receiver.celery.messages.conversion import Message, Submission
     from receiver.celery.sending.collecting import Collector, Rows
 
-_SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
@@ -41,18 +38,6 @@ _KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[Write]]] | No
 _ON_LOOP: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
-
-
-@contextmanager
-def joining(session: Session | Connection) -> Iterator[None]:
-    """Let the tasks that this block sends commit with a session or connection of SQLAlchemy."""
-    if inspect.iscoroutinefunction(session.execute):
-        raise TypeError("joining() needs a blocking session: use it in a function for `await session.run_sync(...)`")
-    token = _SESSION.set(session)
-    try:
-        yield
-    finally:
-        _SESSION.reset(token)
 
 
 @contextmanager
@@ -107,7 +92,7 @@ def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | Non
 
 
 def _has_transaction() -> bool:
-    if _SESSION.get() is not None or CURRENT.get() is not None:
+    if blocks.current() is not None or CURRENT.get() is not None:
         return True
     if not is_configured():
         return False
@@ -153,7 +138,7 @@ def configured_queue() -> str:
 def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:
     """Return the task's row for the outbox, and the statements that store its message if that is large."""
     make_row: Callable[..., dict[str, Any]] = row_of
-    if _SESSION.get() is None and is_configured():
+    if blocks.current() is None and is_configured():
         from receiver.django.outbox import row_in_project as make_row
     if not (by_reference or large.is_large(task)):
         return by_payload(make_row(*task), task.key), []
@@ -167,26 +152,24 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
     Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
     """
     row, parts = rows_of(task)
-    result = write_row(row, [*before, *parts])
-    # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
-    # not name its connection.
-    if CURRENT.get() is None and hasattr(result, "connection"):
-        from receiver.celery.sending import uncommitted
-
-        labels = task.options.get("labels") or {}
-        uncommitted.watch(_SESSION.get(), result.connection, labels.get("task", task.handler))
+    labels = task.options.get("labels") or {}
+    write_row(row, [*before, *parts], name=labels.get("task", task.handler))
 
 
-def write_row(row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True) -> Any:
-    """Like `write`, for a row of `rows_of` or for statements alone. Return the result of the session of `joining`."""
+def write_row(
+    row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True, name: str | None = None
+) -> None:
+    """Like `write`, for a row of `rows_of` or for statements alone. A warning for a lost task has its `name`."""
     if (kept := _KEPT.get()) is not None:
         kept.append((row, before))
-        return None
-    call, session = CURRENT.get(), _SESSION.get()
-    if session is not None and joins:
-        from receiver.celery.sending import sessions
+        return
+    if joins and (block := blocks.current()) and (find_session := block.find_session):
+        from receiver.celery.sending import deferred
 
-        return sessions.write(session, row, before)
+        block.has_sent = True
+        deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
+        return
+    call = CURRENT.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if joins and is_configured():
@@ -198,7 +181,6 @@ def write_row(row: dict[str, Any] | None, before: Sequence[Write], *, joins: boo
             call.sync_transaction.execute(statement)
     else:
         alone.commit(row, before)
-    return None
 
 
 def statements(task: Submission) -> Iterator[Executable]:

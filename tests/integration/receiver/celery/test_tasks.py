@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from celery import chain
 from kombu.exceptions import OperationalError
-from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import InvalidRequest
@@ -42,7 +42,7 @@ async def test_a_task_commits_with_the_session_that_it_joins(shop):
 
     await to_thread(send)
     assert (await run(shop), await said(shop)) == ([("jobs.add", "SUCCEEDED", None)], ["added 4"])
-    with pytest.raises(TypeError, match="run_sync"), joining(AsyncSession()):
+    with pytest.raises(TypeError, match="run_sync"), joining(create_async_engine("mysql+aiomysql://").connect()):
         pass
 
 

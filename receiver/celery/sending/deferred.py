@@ -1,0 +1,242 @@
+"""Decide when a task in `joining` is written, by following the events of its session.
+
+- A blocking session or connection writes it at once, in its transaction.
+- An async session keeps it until `before_commit`, because `.delay()` cannot await. Listeners run in SQLAlchemy's
+  greenlet, in which a statement lets the event loop go on.
+- In `after_commit` and `after_rollback`, a session refuses statements. The task then commits by itself, or with the
+  enclosing transaction if only a savepoint has ended.
+
+A depth is a number of open savepoints. Nothing here refers to a session for longer than its block, so that one which
+the application drops still frees its connection.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary, WeakValueDictionary, ref
+
+from greenlet import getcurrent
+from sqlalchemy import Engine, event
+from sqlalchemy.exc import PendingRollbackError, SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
+
+from receiver.celery.sending import blocks, sessions, uncommitted
+from receiver.handler.current import CURRENT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from sqlalchemy import Connection
+    from sqlalchemy.engine import ExceptionContext
+    from sqlalchemy.orm import SessionTransaction
+
+    from receiver.records.outbox.inserts import Write
+
+_DEADLOCK: Final = 1213
+
+_standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
+
+
+@dataclass(slots=True)
+class _Entry:
+    row: dict[str, Any] | None
+    before: Sequence[Write]
+    task: blocks.SentTask | None
+    sent_depth: int
+    written_depth: int = 0
+
+
+class _Transaction:
+    """The deferred tasks of a session's outermost transaction, in the order in which they were sent."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[_Entry] = deque()
+        self.written: list[_Entry] = []
+        self.connections: WeakValueDictionary[Engine | Connection, Connection] = WeakValueDictionary()
+        self.committer: object = None
+        """The greenlet that has passed `before_commit`. What its later listeners send must be written at once."""
+        self.ended_by: object = None
+        """The greenlet that runs the listeners for the end of this transaction."""
+        self.is_savepoint_ending = False
+        self.is_writing = False
+        self.failed_depth: int | None = None
+
+    def release(self, depth: int) -> None:
+        """Pass the tasks of a savepoint on to the transaction around it."""
+        for entry in (*self.written, *self.waiting):
+            entry.sent_depth = min(entry.sent_depth, depth - 1)
+            entry.written_depth = min(entry.written_depth, depth - 1)
+
+    def roll_back(self, depth: int) -> list[_Entry]:
+        """Drop and return the tasks that were sent at this depth. Those that were only written there wait again."""
+        while self.written and self.written[-1].written_depth >= depth:
+            self.waiting.appendleft(self.written.pop())
+        dropped = [entry for entry in self.waiting if entry.sent_depth >= depth]
+        self.waiting = deque(entry for entry in self.waiting if entry.sent_depth < depth)
+        if self.failed_depth is not None and self.failed_depth >= depth:
+            self.failed_depth = None
+        return dropped
+
+    def __del__(self) -> None:
+        if self.waiting:  # a session that is only dropped sends no event
+            uncommitted.warn_of(_tasks_in(self.waiting))
+
+
+_BY_SESSION: Final[WeakKeyDictionary[Session, _Transaction]] = WeakKeyDictionary()
+_BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_Transaction]]] = WeakKeyDictionary()
+
+
+def send(joined: Any, row: dict[str, Any] | None, before: Sequence[Write], task: blocks.SentTask | None) -> None:
+    """Write a row and the statements before it, or keep them for the commit. Raises what the session raises."""
+    if isinstance(joined, AsyncSession):
+        _defer(joined.sync_session, row, before, task)
+    elif CURRENT.get() is not None:  # the receiver commits the transaction of a result function unseen by SQLAlchemy
+        sessions.write(joined, row, before)
+    elif _is_ending(joined):
+        _defer(joined, row, before, task)
+    else:
+        result = sessions.write(joined, row, before)
+        if task is not None and hasattr(result, "connection"):  # a sharded session's result names no connection
+            uncommitted.watch(joined, result.connection, task)
+
+
+def _is_ending(joined: Any) -> bool:
+    # A proxy of a session passes `isinstance`, but may allow no weak reference.
+    state = _BY_SESSION.get(joined) if issubclass(type(joined), Session) else None
+    return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
+
+
+def _defer(session: Session, row: dict[str, Any] | None, before: Sequence[Write], task: blocks.SentTask | None) -> None:
+    state = _state_of(session)
+    if state.ended_by is getcurrent():
+        sessions.commit_beside(session, state.connections, [(row, before)])
+        return
+    if state.ended_by is None and not session.in_transaction():
+        if not session.autobegin:
+            session.connection()  # raises SQLAlchemy's own error
+        session.begin()  # this takes no connection; without it, a rollback would send no event
+    depth = _depth_of(session.get_nested_transaction())
+    state.waiting.append(_Entry(row, before, task, max(depth - 1, 0) if state.is_savepoint_ending else depth))
+    if state.committer is getcurrent() and not state.is_savepoint_ending:
+        _write_waiting(session, state)
+
+
+def _write_waiting(session: Session, state: _Transaction) -> None:
+    """After an error or a cancellation, nobody knows what is written, so the transaction can only be rolled back."""
+    if state.failed_depth is not None:
+        raise PendingRollbackError("a task of joining() could not be written in this transaction: call rollback()")
+    if state.is_writing:  # our statement has caused a flush, whose listener sends a task
+        return
+    depth = _depth_of(session.get_nested_transaction())
+    state.is_writing = True
+    try:
+        while state.waiting:
+            entry = state.waiting.popleft()
+            entry.written_depth = depth
+            state.written.append(entry)
+            sessions.write(session, entry.row, entry.before)
+    except BaseException:
+        state.failed_depth = depth
+        raise
+    finally:
+        state.is_writing = False
+
+
+def _commit_latecomers(session: Session, state: _Transaction) -> None:
+    """Commit what concurrent code has sent while the transaction ended. An error must not look like a failed COMMIT."""
+    while entries := list(state.waiting):
+        try:
+            sessions.commit_beside(session, state.connections, [(entry.row, entry.before) for entry in entries])
+        except SQLAlchemyError as error:
+            names = ", ".join(sorted({task.name for task in _tasks_in(entries)}))
+            _standard_log.error("The outbox has not confirmed %s: %s", names, type(error).__name__)
+        for _ in entries:
+            state.waiting.popleft()
+
+
+def _state_of(session: Session) -> _Transaction:
+    return _BY_SESSION.get(session) or _BY_SESSION.setdefault(session, _Transaction())
+
+
+def _depth_of(transaction: SessionTransaction | None) -> int:
+    return 0 if transaction is None else int(transaction.nested) + _depth_of(transaction.parent)
+
+
+def _tasks_in(entries: Iterable[_Entry]) -> list[blocks.SentTask]:
+    return [entry.task for entry in entries if entry.task is not None]
+
+
+def listen() -> None:
+    """Follow all sessions, because a block can begin in the middle of a transaction, or in a listener."""
+    for name, listener in (
+        ("after_begin", _after_begin),
+        ("before_commit", _before_commit),
+        ("after_commit", _after_commit),
+        ("after_rollback", _after_rollback),
+        ("after_transaction_end", _after_transaction_end),
+    ):
+        event.listen(Session, name, listener, insert=True)  # before those of the application, which may send tasks
+    event.listen(Engine, "handle_error", _on_error)
+
+
+def _after_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    state = _state_of(session)
+    _BY_CONNECTION[connection] = ref(state)
+    state.connections[connection.engine] = connection
+
+
+def _before_commit(session: Session) -> None:
+    """This event does not say whether a savepoint commits or all of the transaction, so it writes every task."""
+    state = _state_of(session)
+    state.committer = getcurrent()
+    _write_waiting(session, state)
+
+
+def _after_commit(session: Session) -> None:
+    state = _state_of(session)
+    if depth := _depth_of(session.get_nested_transaction()):
+        state.release(depth)
+        state.is_savepoint_ending = True
+        return
+    state.ended_by = getcurrent()
+    if (block := blocks.current()) is not None:
+        block.has_committed = True
+
+
+def _after_rollback(session: Session) -> None:
+    state = _state_of(session)
+    depth = _depth_of(session.get_nested_transaction())
+    state.roll_back(depth)
+    if depth:
+        state.is_savepoint_ending = True
+    else:
+        state.ended_by = getcurrent()
+
+
+def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
+    """This also follows a flush, and it is the only event of `close()`."""
+    if (state := _BY_SESSION.get(session)) is None:
+        return
+    try:
+        if transaction.nested:
+            uncommitted.warn_of(_tasks_in(state.roll_back(_depth_of(transaction))))
+        elif state.ended_by is not None:
+            _commit_latecomers(session, state)
+    finally:
+        state.ended_by, state.is_savepoint_ending = None, False
+        if transaction.parent is None:
+            del _BY_SESSION[session]
+            uncommitted.warn_of(_tasks_in(state.waiting))
+            state.waiting.clear()
+
+
+def _on_error(context: ExceptionContext) -> None:
+    """After a deadlock, MySQL has rolled back the rows, but SQLAlchemy lets the application go on and commit."""
+    if context.connection is None or context.original_exception.args[:1] != (_DEADLOCK,):
+        return
+    if (reference := _BY_CONNECTION.get(context.connection)) and (state := reference()) and state.ended_by is None:
+        state.roll_back(0)

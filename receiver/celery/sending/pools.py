@@ -1,0 +1,39 @@
+"""Let kombu's pools of producers and connections grow for our transport, so that no sender waits for them.
+
+A sender holds a producer while it waits for SQLAlchemy's pool, for a row's lock or for the event loop. Whoever has that
+may need a producer next. Ours have no socket, so their limit protects nothing. The setting `broker_pool_limit` would
+also lift it for the real brokers of this process, and make a new channel for each task.
+"""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import Any, Final
+
+from kombu.connection import ConnectionPool
+from kombu.pools import ProducerPool
+from kombu.resource import Resource
+
+_acquire: Final = Resource.acquire
+
+
+def grow_on_demand() -> None:
+    """Wrap `Resource.acquire`. The pools of other transports behave as before."""
+    Resource.acquire = _acquire_or_grow
+
+
+@wraps(_acquire)
+def _acquire_or_grow(pool: Any, *arguments: Any, **options: Any) -> Any:
+    if not _is_ours(pool):
+        return _acquire(pool, *arguments, **options)
+    while True:  # another thread can take the new one first
+        try:
+            return _acquire(pool, block=False)
+        except pool.LimitExceeded:
+            pool.release(pool.prepare(pool.new()))
+
+
+def _is_ours(pool: Any) -> bool:
+    if isinstance(pool, ProducerPool):
+        pool = pool.connections
+    return isinstance(pool, ConnectionPool) and "receiver.celery" in str(pool.connection.transport_cls)
