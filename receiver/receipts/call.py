@@ -15,7 +15,7 @@ from __future__ import annotations
 import inspect
 import random
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
@@ -36,6 +36,7 @@ CALLS: Final = 5
 _PAUSE_S: Final = 0.1
 
 _DUPLICATE: Final = 1062
+_NO_SUCH_SESSION: Final = 1094
 _LOCK_WAIT_TIMEOUT: Final = 1205
 _DEADLOCK: Final = 1213
 _NO_ANSWER: Final = 2013
@@ -70,7 +71,7 @@ class Call:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
         self._run.admit_call()
         if self._transaction.is_open:
-            raise self._misuse("was called inside a transaction, so it cannot commit; remove the outer atomic")
+            raise self._misuse(f"was called inside a transaction, so it cannot commit; {self._transaction.if_open}")
         if (stored := self._run.finished.value_of(self._step)) is not None:
             return self._skip(stored)
         try:
@@ -105,20 +106,21 @@ class Call:
                 return self._call_and_commit(args, kwargs)
             except Exception as error:
                 errno = self._transaction.errno_of(error)
-                if errno is None or not (self._has_sent_commit or errno == _DEADLOCK or outages.is_outage(error)):
+                if errno is None or not (
+                    self._has_sent_commit or errno == _DEADLOCK or self._transaction.is_outage(error)
+                ):
                     raise
                 failures.append(error)
             self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
             outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
-            self._run.context.cancelled.wait(random.uniform(0, _PAUSE_S))  # noqa: S311 - separates two rivals
+            self._sleep(random.uniform(0, _PAUSE_S))  # noqa: S311 - separates two rivals
         return receipt
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
         token = INSIDE.set(self._transaction)
         try:
-            with self._transaction.noting_rollback():
-                value = self._function(*args, **kwargs)
+            value = self._transaction.call(self._function, args, kwargs)
         finally:
             INSIDE.reset(token)
         stored = self._stored(value)
@@ -131,12 +133,12 @@ class Call:
         row = self._row | {"value": stored}
         if self._transaction.is_broken or self._transaction.execute(receipts.STORE_VALUE, row) != 1:
             raise self._misuse(
-                "has lost its transaction, so none of its rows are written; it must not close the connection, nor"
-                " catch a deadlock, nor catch another database error without an inner atomic"
+                f"has lost its transaction, so none of its rows are written; {self._transaction.if_broken}"
             ) from self._transaction.caught_error
         self._has_sent_commit = True
         # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
-        outages.repeat(self._transaction.commit, can_repeat=lambda _: False)
+        with self._waiting():
+            outages.repeat(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(self._run.context.attempt_id, 0, stored)
 
     def _stored(self, value: object) -> str:
@@ -156,9 +158,21 @@ class Call:
             ) from None
         return stored
 
+    def _sleep(self, seconds: float) -> bool:
+        """Return whether the attempt must stop."""
+        if self._transaction.sleep_on_loop is None:
+            return self._run.context.cancelled.wait(seconds)
+        self._transaction.sleep_on_loop(seconds)
+        return self._run.context.cancelled.is_set()
+
+    def _waiting(self) -> AbstractContextManager[None]:
+        """The task's own way to wait also pauses its time limits, but would block an event loop."""
+        if outages.is_waiting() and self._transaction.sleep_on_loop is None:
+            return nullcontext()
+        return outages.waiting(outages.Waiter(self._sleep))
+
     def _begin_patiently(self) -> receipts.Receipt | None:
-        cancelled = self._run.context.cancelled
-        with nullcontext() if outages.is_waiting() else outages.waiting(outages.Waiter(cancelled.wait)):
+        with self._waiting():
             try:
                 return outages.repeat(self._begin, self._is_temporary)
             except Exception as error:
@@ -173,7 +187,7 @@ class Call:
             self._transaction.begin()
             return self._insert()
         except Exception as error:
-            self._transaction.roll_back(reconnect=outages.is_outage(error))
+            self._transaction.roll_back(reconnect=self._transaction.is_outage(error))
             if self._transaction.errno_of(error) in {_LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
                 self._end_earlier_holder()
             raise
@@ -191,11 +205,11 @@ class Call:
         self._run.finished.load(self._receipts_of_other_attempts())
         return receipts.Receipt(*row)
 
-    def _receipts_of_other_attempts(self) -> Iterator[tuple[str, str]]:
+    def _receipts_of_other_attempts(self) -> Iterator[list[tuple[str, str]]]:
         after = ""
         while True:
             rows = self._transaction.fetch(receipts.SHORT_VALUES, self._row | {"after": after})
-            yield from rows
+            yield rows
             if len(rows) < receipts.PAGE:
                 return
             after = rows[-1][0]
@@ -206,8 +220,11 @@ class Call:
         A time limit on that session would also end a function that is only slow. Two runs of a history can both be
         alive, so only the later one does this; an id begins with its time. The next INSERT tells how it has ended.
         """
-        with self._transaction.beside() as other:
-            for holder in map(receipts.Receipt._make, other.fetch_uncommitted(receipts.READ, self._row)):
+        try:
+            with self._transaction.beside() as other:
+                holder = self._read_at("READ UNCOMMITTED", other)
+                if holder is None or self._read_at("READ COMMITTED", other) is not None:
+                    return
                 if holder.attempt_id <= self._run.context.attempt_id:  # it can be this attempt's own lost connection
                     _standard_log.warning(
                         "once: ending MySQL session %d, in which attempt %s still holds the receipt of %s",
@@ -215,11 +232,25 @@ class Call:
                         holder.attempt_id,
                         name_of(self._function),
                     )
-                    other.kill(holder.session_id)
+                    # A proxy could take a plain KILL for one of its own sessions.
+                    other.execute(receipts.PREPARE_KILL, {"kill": f"KILL CONNECTION {holder.session_id:d}"})
+                    other.execute(receipts.EXECUTE_KILL, {})
+        except Exception as error:
+            if (errno := self._transaction.errno_of(error)) is None:
+                raise
+            if errno != _NO_SUCH_SESSION:
+                _standard_log.warning("once: cannot end a session that may hold a receipt (MySQL error %s)", errno)
+
+    def _read_at(self, level: str, other: Transaction) -> receipts.Receipt | None:
+        """The transaction stays open, so that a proxy keeps the next statements on the same server."""
+        for statement in ("ROLLBACK", f"SET TRANSACTION ISOLATION LEVEL {level}", "START TRANSACTION"):
+            other.execute(statement, {})
+        rows = other.fetch(receipts.READ, self._row)
+        return receipts.Receipt(*rows[0]) if rows else None
 
     def _is_temporary(self, error: Exception) -> bool:
         errno = self._transaction.errno_of(error)
-        return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or outages.is_outage(error))
+        return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or self._transaction.is_outage(error))
 
     def _skip(self, stored: str) -> Any:
         if not self._run.finished.use(self._step):

@@ -7,8 +7,9 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial, update_wrapper
+from importlib import import_module
 from logging import getLogger
-from typing import Any, Final, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
 from msgspec import UNSET
 
@@ -18,6 +19,14 @@ from receiver.django.installed import is_configured
 from receiver.receipts.call import INSIDE, Call, name_of
 from receiver.receipts.runs import current_run, refusal
 from receiver.receipts.values import key_text
+
+if TYPE_CHECKING:
+    from receiver.receipts.sources import Source
+    from receiver.receipts.transaction import Transaction
+
+# It must see what a session writes before the first step. A sender with Django loads no SQLAlchemy.
+if "sqlalchemy.orm" in sys.modules or "django" not in sys.modules:
+    import_module("receiver.receipts.unfinished")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -29,62 +38,95 @@ _standard_log: Final = getLogger("receiver.once")  # `celery worker` has the app
 def once(function: Callable[P, R], /, *, key: object = ...) -> Callable[P, R]: ...
 @overload
 def once(*, key: object = ...) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
-def once(function: Callable[..., Any] | None = None, /, *, key: object = UNSET) -> Any:
+@overload
+def once(function: Callable[..., R], /, *, key: object = ..., session: Callable[[], object]) -> Callable[..., R]: ...
+@overload
+def once(*, key: object = ..., session: Callable[[], object]) -> Callable[[Callable[..., R]], Callable[..., R]]: ...
+def once(function: Callable[..., Any] | None = None, /, *, key: object = UNSET, session: object = None) -> Any:
     """Run a function in a transaction that commits once for its task, however often the task is repeated.
 
     Use it where `transaction.atomic` would stand. The transaction also stores a receipt with the return value. A later
     attempt or retry finds the receipt, and returns that value without a call. A task with several transactions gives
     each its own `key`, as in `once(save, key=number)(rows)`.
 
+    With SQLAlchemy, `session` is the application's `scoped_session`, `sessionmaker` or `async_sessionmaker`. With the
+    last two, the function gets its session by a parameter named `session`. Its own `commit()` only sets a savepoint.
+
     Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, and so
     does a return value that cannot be stored. Nothing of such a call is committed.
     """
     if function is None:
-        return partial(once, key=key)
+        return partial(once, key=key, session=session)
     if not callable(function):
         raise TypeError("once takes a function, as in once(save, key=number)(rows)")
-    if inspect.iscoroutinefunction(called(function)) or yields(function):
+    source = None if session is None else _source(session, function)
+    is_async = source is not None and source.is_async
+    if (inspect.iscoroutinefunction(called(function)) and not is_async) or yields(function):
         raise TypeError(
             f"once cannot wrap {name_of(function)}, because an async function or a generator would run after the"
-            " COMMIT; in an async task, use `await sync_to_async(once(function))(...)`"
+            " COMMIT; in an async task, pass an async_sessionmaker as session, or with Django use"
+            " `await sync_to_async(once(function))(...)`"
         )
     step_key = "" if key is UNSET else key_text(key)
 
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return _call(function, step_key, args, kwargs)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        if source is None:
+            return _call(_atomic_class()(), function, step_key, args, kwargs)
+        from receiver.receipts.sessions import SessionTransaction
 
+        passed, args, kwargs = source.take_passed(args, kwargs)
+        return _call(SessionTransaction(source, passed), function, step_key, args, kwargs)
+
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        from sqlalchemy.util import greenlet_spawn
+
+        return await greenlet_spawn(partial(call, *args, **kwargs))
+
+    wrapper = call_async if is_async else call
     update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
-    if not step_key:
-        with suppress(ValueError):  # Celery checks a task's arguments, and tells errbacks apart, by this attribute
+    # Celery checks a task's arguments, and tells errbacks apart, by `__signature__`.
+    if source is not None and source.signature is not None:
+        vars(wrapper)["__signature__"] = source.signature
+    elif not step_key:
+        with suppress(ValueError):
             vars(wrapper)["__signature__"] = inspect.signature(function)
+    if not step_key:
         vars(wrapper)[MARK] = wrapper
     return wrapper
 
 
-def _call(function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    transaction = _transaction_class()()
+def _call(
+    transaction: Transaction, function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Any:
     run, outer = current_run(), INSIDE.get()
     if run is None:
         _warn_under_celery_worker(function)
     elif outer is None:
         _refuse_iterators(function, (*args, *kwargs.values()))
         return Call(run, transaction, function, key).value_for(args, kwargs)
-    elif key or outer.connection is not transaction.connection:
+    elif key or not transaction.is_part_of(outer):
         raise refusal(
-            f"once: {name_of(function)} was called inside another once, with a key or in another thread, so it cannot"
-            " commit by itself; remove the outer once, and give each step a key"
+            f"once: {name_of(function)} was called inside another once, with a key or in another thread, asyncio task"
+            " or database, so it cannot commit by itself; remove the outer once, and give each step a key"
         )
-    with transaction.plain():  # the receipt of an outer call also covers this one
-        return function(*args, **kwargs)
+    return transaction.call_plainly(function, args, kwargs)  # the receipt of an outer call also covers this one
+
+
+def _source(session: object, function: Callable[..., Any]) -> Source:
+    from receiver.receipts.sources import Source
+
+    return Source(session, function)
 
 
 @cache
-def _transaction_class() -> Any:
+def _atomic_class() -> Callable[[], Transaction]:
     if "django.db" not in sys.modules and not is_configured():
-        raise RuntimeError('once needs a Django project with "receiver.django" in INSTALLED_APPS')
-    from receiver.receipts.transaction import Transaction
+        raise RuntimeError(
+            'once needs session=... for SQLAlchemy, or a Django project with "receiver.django" in INSTALLED_APPS'
+        )
+    from receiver.receipts.atomic import AtomicTransaction
 
-    return Transaction
+    return AtomicTransaction
 
 
 def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...]) -> None:

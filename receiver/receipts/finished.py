@@ -24,9 +24,10 @@ class Finished:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._database: sqlite3.Connection | None = None
+        self._needs_copy = True
 
-    def load(self, receipts: Iterable[tuple[str, str]]) -> None:
-        """Copy these steps with their values. After the first call that has succeeded, they are not even read."""
+    def load(self, pages: Iterable[list[tuple[str, str]]]) -> None:
+        """Copy these steps with their values. They are not even read if another call has done so, or is doing so."""
         import sqlite3  # most workers never skip a step
 
         with self._lock:
@@ -36,8 +37,17 @@ class Finished:
                 database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
                 database.execute("CREATE TABLE copied (step TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID")
                 database.execute("CREATE TABLE used (step TEXT PRIMARY KEY) WITHOUT ROWID")
-                database.executemany("INSERT INTO copied VALUES (?, ?)", receipts)
                 self._database = database
+            if not self._needs_copy:
+                return
+            self._needs_copy = False
+        try:
+            for page in pages:  # without the lock, because other steps run in this thread while an async one reads
+                with self._lock:
+                    self._database.executemany("INSERT OR IGNORE INTO copied VALUES (?, ?)", page)
+        except BaseException:
+            self._needs_copy = True
+            raise
 
     def value_of(self, step: str) -> str | None:
         """Return a step's stored value, or None if only MySQL can tell."""

@@ -1,174 +1,72 @@
-"""The transaction of `once` on Django's connection. It is Django's own `atomic`, entered and left step by step."""
+"""What `once` needs of a transaction. `atomic` has Django's, and `sessions` has SQLAlchemy's."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from functools import cached_property
-from logging import getLogger
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Protocol
 
-from django.db import Error, connections, transaction
-
-from receiver.app.extension import EXTENSIONS
-from receiver.django.installed import alias
-from receiver.django.outbox import database_of, has_transaction
-from receiver.outbox.tenants import qualified
-from receiver.records import receipts
-
-_NO_SUCH_SESSION: Final = 1094
-_ADVICE: Final = {
-    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
-    1146: "once needs the table receiver_receipts; run `python manage.py migrate`",
-}
-
-_standard_log: Final = getLogger("receiver.once")
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from contextlib import AbstractContextManager
 
 
-class Transaction:
-    """It can begin again after it has ended. The methods raise Django's errors."""
+class Transaction(Protocol):
+    """It can begin again after it has ended. The methods raise the errors of its framework."""
 
-    def __init__(self, connection: Any = None) -> None:
-        self.connection = connection or connections[alias()]
-        self._atomic: Any = None
-        self._hooks: list[Any] = []
-        self.wants_rollback = False
-        """Whether the application has called `set_rollback(True)` for the whole transaction."""
-
-    @staticmethod
-    def errno_of(error: Exception) -> int | None:
-        """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
-        if not isinstance(error, Error):
-            return None
-        return error.args[0] if error.args and isinstance(error.args[0], int) else 0
+    wants_rollback: bool
+    """Whether the function has asked to roll back the whole transaction."""
+    if_open: str
+    if_broken: str
+    """The advice for `is_open` and for `is_broken`."""
+    sleep_on_loop: Callable[[float], None] | None
+    """How to wait if the caller is on an event loop, whose thread must not block."""
 
     @property
     def is_open(self) -> bool:
-        """Whether the connection has a transaction, whoever has begun it."""
-        return has_transaction(self.connection)
+        """Whether the application has a transaction of its own, which `begin` may not end."""
 
     @property
     def is_broken(self) -> bool:
-        """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
-        return bool(self.connection.needs_rollback) and not self.wants_rollback
+        """Whether the function has caught an error after which the transaction must not commit."""
 
     @property
     def caught_error(self) -> BaseException | None:
-        """The last error of this transaction for which Django wanted a rollback, if it has noted one."""
-        error: BaseException | None = self.connection.rollback_exc
-        return error
+        """That error, if it is known."""
 
-    @contextmanager
-    def noting_rollback(self) -> Iterator[None]:
-        """Set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
-        connection, set_rollback = self.connection, self.connection.set_rollback
+    def errno_of(self, error: Exception) -> int | None:
+        """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
 
-        def note(rollback: bool) -> None:
-            set_rollback(rollback)
-            if not any(connection.savepoint_ids):  # otherwise, it only concerns an inner block
-                self.wants_rollback = rollback
+    def is_outage(self, error: Exception) -> bool:
+        """Whether an error says that the server takes no writes now."""
 
-        self.wants_rollback, connection.set_rollback = False, note
-        try:
-            yield
-        finally:
-            del connection.set_rollback
+    def is_part_of(self, outer: Transaction) -> bool:
+        """Whether `call_plainly` would write in the transaction of this outer call."""
 
-    def plain(self) -> AbstractContextManager[None]:
-        """Return an ordinary transaction, or a savepoint."""
-        atomic: AbstractContextManager[None] = transaction.atomic(self.connection.alias)
-        return atomic
+    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function in an ordinary transaction, or in a savepoint."""
 
     def begin(self) -> None:
         """Open the transaction."""
-        atomic = self.plain()
-        atomic.__enter__()
-        self._atomic, self.connection.rollback_exc = atomic, None
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
         """Execute one of our statements, and return how many rows it has found."""
-        with self._executed(sql, values) as cursor:
-            return int(cursor.rowcount)
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
         """Return the rows of one of our queries."""
-        with self._executed(sql, values) as cursor:
-            return list(cursor.fetchall())
+
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function in the open transaction."""
 
     def prepare_commit(self) -> None:
-        """Take the callbacks of `on_commit` from Django, which would drop them if only the COMMIT's answer were lost.
-
-        A task of `delay_on_commit` is sent now, so that it commits with the receipt. After a crash just behind the
-        COMMIT, nobody would send it.
-        """
-        hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
-        for savepoints, callback, robust in hooks:
-            if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
-                callback()
-            else:
-                self._hooks.append((savepoints, callback, robust))
+        """Write the tasks that wait for the COMMIT."""
 
     def commit(self) -> None:
         """After any error, the outcome is unknown."""
-        atomic, self._atomic = self._atomic, None
-        atomic.__exit__(None, None, None)
 
     def run_commit_hooks(self) -> None:
-        """Call the callbacks that `prepare_commit` has taken."""
-        self.connection.run_on_commit = self._hooks
-        self.connection.run_and_clear_commit_hooks()
+        """Call what waits for a confirmed COMMIT."""
 
     def roll_back(self, *, reconnect: bool = False) -> None:
         """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
-        atomic, self._atomic = self._atomic, None
-        try:
-            if atomic is not None:
-                self.connection.set_rollback(True)
-                atomic.__exit__(None, None, None)
-        except Error:
-            reconnect = True
-        if reconnect:
-            with suppress(Error):
-                self.connection.close()
 
-    @contextmanager
-    def beside(self) -> Iterator[Transaction]:
-        """Yield a new connection whose settings can be changed. An error of the database only ends the block."""
-        try:
-            with closing(connections.create_connection(self.connection.alias)) as connection:
-                yield Transaction(connection)
-        except Error as error:
-            if (errno := self.errno_of(error)) != _NO_SUCH_SESSION:
-                _standard_log.warning("once: cannot end a session that may hold a receipt (MySQL error %s)", errno)
-
-    def fetch_uncommitted(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
-        """Return the rows of a query if only an open transaction has any. Only for the connection of `beside`."""
-        rows = self._fetch_at("READ UNCOMMITTED", sql, values)
-        return [] if self._fetch_at("READ COMMITTED", sql, values) else rows
-
-    def kill(self, session_id: int) -> None:
-        """End a session of the same account. A proxy could take a plain KILL for one of its own sessions."""
-        self.execute(receipts.PREPARE_KILL, {"kill": f"KILL CONNECTION {session_id:d}"})
-        self.execute(receipts.EXECUTE_KILL, {})
-
-    def _fetch_at(self, level: str, sql: str, values: Mapping[str, Any]) -> list[Any]:
-        """The transaction stays open, so that a proxy keeps the next statements on the same server."""
-        for statement in ("ROLLBACK", f"SET TRANSACTION ISOLATION LEVEL {level}", "START TRANSACTION"):
-            self.execute(statement, {})
-        return self.fetch(sql, values)
-
-    @contextmanager
-    def _executed(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
-        with self.connection.cursor() as cursor:
-            try:
-                cursor.execute(qualified(sql, self._database) if self._database else sql, values)
-            except Error as error:
-                if advice := _ADVICE.get(self.errno_of(error) or 0):
-                    error.args = (error.args[0], f"{advice} ({error.args[1]})")
-                raise
-            yield cursor
-
-    @cached_property
-    def _database(self) -> str:
-        """Receipts stay in the configured database, even if the task changes to a tenant's."""
-        return database_of(self.connection).replace("%", "%%")
+    def beside(self) -> AbstractContextManager[Transaction]:
+        """Return a connection that is closed afterwards, so that its settings can be changed."""

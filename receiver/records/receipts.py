@@ -33,6 +33,8 @@ SHORT_VALUES: Final = (
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE}"
 )
 """A page of the receipts of other attempts."""
+SAVEPOINT: Final = "SAVEPOINT receiver_once"
+ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
 PREPARE_KILL: Final = "PREPARE once_kill FROM %(kill)s"
 EXECUTE_KILL: Final = "EXECUTE once_kill"
 

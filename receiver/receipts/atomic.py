@@ -1,0 +1,165 @@
+"""The transaction of `once` on Django's connection. It is Django's own `atomic`, entered and left step by step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from functools import cached_property
+from typing import Any, Final
+
+from django.db import Error, connections, transaction
+
+from receiver.app.extension import EXTENSIONS
+from receiver.django.installed import alias
+from receiver.django.outbox import database_of, has_transaction
+from receiver.outbox import outages
+from receiver.outbox.tenants import qualified
+
+_ADVICE: Final = {
+    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
+    1146: "once needs the table receiver_receipts; run `python manage.py migrate`",
+}
+
+
+class AtomicTransaction:
+    """A `Transaction`. The methods raise Django's errors."""
+
+    if_open = "remove the outer atomic"
+    if_broken = (
+        "it must not close the connection, nor catch a deadlock, nor catch another database error without an inner"
+        " atomic"
+    )
+    sleep_on_loop: Callable[[float], None] | None = None
+
+    def __init__(self, connection: Any = None) -> None:
+        self.connection = connection or connections[alias()]
+        self._atomic: Any = None
+        self._hooks: list[Any] = []
+        self.wants_rollback = False
+        """Whether the application has called `set_rollback(True)` for the whole transaction."""
+
+    @staticmethod
+    def errno_of(error: Exception) -> int | None:
+        """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
+        if not isinstance(error, Error):
+            return None
+        return error.args[0] if error.args and isinstance(error.args[0], int) else 0
+
+    @staticmethod
+    def is_outage(error: Exception) -> bool:
+        """Django's errors have the arguments of the driver's."""
+        return outages.is_outage(error)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the connection has a transaction, whoever has begun it."""
+        return has_transaction(self.connection)
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
+        return bool(self.connection.needs_rollback) and not self.wants_rollback
+
+    @property
+    def caught_error(self) -> BaseException | None:
+        """The last error of this transaction for which Django wanted a rollback, if it has noted one."""
+        error: BaseException | None = self.connection.rollback_exc
+        return error
+
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Also set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
+        connection, set_rollback = self.connection, self.connection.set_rollback
+
+        def note(rollback: bool) -> None:
+            set_rollback(rollback)
+            if not any(connection.savepoint_ids):  # otherwise, it only concerns an inner block
+                self.wants_rollback = rollback
+
+        self.wants_rollback, connection.set_rollback = False, note
+        try:
+            return function(*args, **kwargs)
+        finally:
+            del connection.set_rollback
+
+    def is_part_of(self, outer: object) -> bool:
+        """Each thread has its own connection."""
+        return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
+
+    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function in an ordinary transaction, or in a savepoint."""
+        with transaction.atomic(self.connection.alias):
+            return function(*args, **kwargs)
+
+    def begin(self) -> None:
+        """Open the transaction."""
+        atomic = transaction.atomic(self.connection.alias)
+        atomic.__enter__()
+        self._atomic, self.connection.rollback_exc = atomic, None
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> int:
+        """Execute one of our statements, and return how many rows it has found."""
+        with self._executed(sql, values) as cursor:
+            return int(cursor.rowcount)
+
+    def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
+        """Return the rows of one of our queries."""
+        with self._executed(sql, values) as cursor:
+            return list(cursor.fetchall())
+
+    def prepare_commit(self) -> None:
+        """Take the callbacks of `on_commit` from Django, which would drop them if only the COMMIT's answer were lost.
+
+        A task of `delay_on_commit` is sent now, so that it commits with the receipt. After a crash just behind the
+        COMMIT, nobody would send it.
+        """
+        hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
+        for savepoints, callback, robust in hooks:
+            if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
+                callback()
+            else:
+                self._hooks.append((savepoints, callback, robust))
+
+    def commit(self) -> None:
+        """After any error, the outcome is unknown."""
+        atomic, self._atomic = self._atomic, None
+        atomic.__exit__(None, None, None)
+
+    def run_commit_hooks(self) -> None:
+        """Call the callbacks that `prepare_commit` has taken."""
+        self.connection.run_on_commit = self._hooks
+        self.connection.run_and_clear_commit_hooks()
+
+    def roll_back(self, *, reconnect: bool = False) -> None:
+        """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
+        atomic, self._atomic = self._atomic, None
+        try:
+            if atomic is not None:
+                self.connection.set_rollback(True)
+                atomic.__exit__(None, None, None)
+        except Error:
+            reconnect = True
+        if reconnect:
+            with suppress(Error):
+                self.connection.close()
+
+    @contextmanager
+    def beside(self) -> Iterator[AtomicTransaction]:
+        """Yield a new connection whose settings can be changed."""
+        with closing(connections.create_connection(self.connection.alias)) as connection:
+            yield AtomicTransaction(connection)
+
+    @contextmanager
+    def _executed(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
+        with self.connection.cursor() as cursor:
+            try:
+                cursor.execute(qualified(sql, self._database) if self._database else sql, values)
+            except Error as error:
+                if advice := _ADVICE.get(self.errno_of(error) or 0):
+                    error.args = (error.args[0], f"{advice} ({error.args[1]})")
+                raise
+            yield cursor
+
+    @cached_property
+    def _database(self) -> str:
+        """Receipts stay in the configured database, even if the task changes to a tenant's."""
+        return database_of(self.connection).replace("%", "%%")

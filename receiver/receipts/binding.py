@@ -1,0 +1,163 @@
+"""Which sessions use the connection of `once` while its function runs.
+
+The connection takes the place of its engine after a session has chosen that. So `get_bind` can be anything, and a
+scoped session stays covered when `remove()` or another app context of Flask replaces it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from sqlalchemy import Connection, event
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
+
+from receiver.receipts.runs import refusal
+from receiver.receipts.unfinished import WRITE, WRITERS
+
+if TYPE_CHECKING:
+    from receiver.receipts.guarded import Guard
+
+_CURRENT: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_binding", default=None)
+
+
+class Binding:
+    """One call of the function. `stale` has the instances that earlier calls have added before their rollback."""
+
+    def __init__(self, guard: Guard, stale: WeakSet[InstanceState[Any]]) -> None:
+        self.guard, self.is_active = guard, False
+        self._engine, self._caller = guard.connection.engine, _caller()
+        self._sessions: list[Session] = []
+        self._registries: set[scoped_session[Any]] = set()
+        self._independent: set[SessionTransaction] = set()
+        self._added: WeakSet[InstanceState[Any]] = WeakSet()
+        self._stale = stale
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """At the end, the sessions commit or roll back, so that none keeps the connection."""
+        token, self.is_active = _CURRENT.set(self), True
+        try:
+            yield
+            for session in reversed(self._sessions):
+                if session.in_transaction() and not self.guard.is_broken:
+                    session.commit()
+        finally:
+            self.is_active = False
+            _CURRENT.reset(token)
+            for session in reversed(self._sessions):
+                with suppress(SQLAlchemyError):
+                    session.rollback()
+
+    def can_cover(self, session: Session, engine: object) -> bool:
+        """Whether an inner call of `once` can use the connection with this session."""
+        is_free = session in self._sessions or not session.in_transaction()
+        return is_free and engine is self._engine and _caller() == self._caller
+
+    def cover(self, session: Session, source: object) -> None:
+        """Let a session use the connection, and also its successors if its source is a scoped session."""
+        if session not in self._sessions:
+            self._sessions.append(session)
+        if isinstance(source, scoped_session):
+            self._registries.add(source)
+
+    def forget_writes(self) -> None:
+        """After the real rollback, correct the sessions, which believe that they have committed."""
+        for state in self._added:
+            self._stale.add(state)
+            if state.session is not None and (instance := state.obj()) is not None:
+                state.session.expunge(instance)
+        for session in self._sessions:
+            session.expire_all()
+
+    def note_added(self, session: Session, state: InstanceState[Any]) -> None:
+        """An instance that was flushed before has no changes any more, so a repeated call would not write it."""
+        if state in self._stale:
+            raise refusal(
+                f"once cannot repeat a function that adds a {state.class_.__name__} from outside of it, so none of its"
+                " rows are written; create or load the instance inside the function"
+            )
+        if self._covers(session):
+            self._added.add(state)
+
+    def connect(self, transaction: SessionTransaction, usual: Callable[..., Any], bind: Any, options: Any) -> Any:
+        """Return the connection that a session's transaction uses for an engine."""
+        session, connection = transaction.session, self.guard.connection
+        if not self.is_active:
+            return usual(bind, options)
+        is_covered = self._covers(session)
+        if not (bind is connection or (is_covered and bind is self._engine)):
+            other = usual(bind, options)
+            is_mistake = not isinstance(bind, Connection) and (is_covered or bind is self._engine)
+            if is_mistake and not event.contains(other, "before_cursor_execute", self._refuse_write):
+                event.listen(other, "before_cursor_execute", self._refuse_write)
+            return other
+        self.guard.require_intact()
+        has_only_read = not connection.in_nested_transaction() and connection.get_transaction() not in WRITERS
+        mode, session.join_transaction_mode = session.join_transaction_mode, "create_savepoint"
+        try:
+            usual(connection, options)
+        finally:
+            session.join_transaction_mode = mode
+        if has_only_read and connection.in_nested_transaction():
+            self._independent.add(transaction)
+        return connection
+
+    def note_end(self, transaction: SessionTransaction) -> None:
+        """An outer session that has only read is often closed without a commit, which must not undo an inner one."""
+        if transaction in self._independent and not self.guard.is_broken:
+            self._independent.remove(transaction)
+            self.guard.keep()
+
+    def _covers(self, session: Session) -> bool:
+        if session not in self._sessions and _caller()[0] == self._caller[0]:
+            for scoped in self._registries:
+                if scoped.registry.has() and scoped() is session:
+                    self._sessions.append(session)
+        return session in self._sessions
+
+    def _refuse_write(self, _connection: object, _cursor: object, sql: str, *_: object) -> None:
+        if self.is_active and WRITE.match(sql):
+            raise refusal(
+                "once: the function writes through a second session or engine, which its receipt does not cover; use"
+                " the session of once, or `engine.begin()` for a write that may be repeated"
+            )
+
+
+def current_binding() -> Binding | None:
+    """Return the binding of the function that is running."""
+    binding = _CURRENT.get()
+    return binding if binding is not None and binding.is_active else None
+
+
+def _caller() -> tuple[int, object]:
+    try:
+        return threading.get_ident(), asyncio.current_task()
+    except RuntimeError:  # the thread has no event loop
+        return threading.get_ident(), None
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None and (binding := current_binding()):
+        usual = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
+        vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, usual)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _on_end(_session: Session, transaction: SessionTransaction) -> None:
+    if binding := current_binding():
+        binding.note_end(transaction)
+
+
+@event.listens_for(Session, "before_attach", raw=True)
+def _on_add(session: Session, state: InstanceState[Any]) -> None:
+    if binding := current_binding():
+        binding.note_added(session, state)

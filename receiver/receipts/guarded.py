@@ -1,0 +1,118 @@
+"""A connection of SQLAlchemy whose transaction the application's code cannot end.
+
+Its COMMIT only sets a savepoint, and its ROLLBACK returns to that. This happens below the session, so `commit()`,
+`rollback()` and `close()` do everything else as usual: they flush, expire instances, and call listeners.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.exc import DBAPIError
+
+from receiver.receipts.runs import refusal
+from receiver.receipts.unfinished import WRITERS
+from receiver.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine import ExceptionContext
+
+IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
+
+_DEADLOCK: Final = 1213
+_NO_SUCH_SAVEPOINT: Final = 1305
+_INSTEAD: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
+    "ROLLBACK": ROLLBACK_TO_SAVEPOINT
+}
+_GUARDS: Final[dict[Connection | None, Guard]] = {}
+
+
+def errno_of(error: BaseException | None) -> int | None:
+    """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
+    if not isinstance(error, DBAPIError):
+        return None
+    arguments = error.orig.args if error.orig else ()
+    return arguments[0] if arguments and isinstance(arguments[0], int) else 0
+
+
+class Guard:
+    """With `had_autocommit`, the application expects that a rollback undoes nothing."""
+
+    def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
+        self.connection = connection
+        self.fatal_error: BaseException | None = None
+        self._pooled = connection.connection
+        self._had_autocommit = had_autocommit
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether MySQL has rolled the transaction back."""
+        return self.fatal_error is not None or not self._pooled.is_valid
+
+    @contextmanager
+    def guarding(self) -> Iterator[None]:
+        """Both objects that this changes only last until the connection returns to its pool."""
+        connection = self.connection
+        methods = {"commit": self.keep, "rollback": self._undo, "close": self._undo}
+        event.listen(connection, "before_cursor_execute", self._check_statement, retval=True)
+        event.listen(connection, "set_connection_execution_options", self._check_options)
+        try:
+            _GUARDS[connection] = self
+            vars(self._pooled).update(methods)
+            connection.commit()  # sets the first savepoint, and lets a session begin its own transaction
+            vars(connection).update(methods)
+            yield
+        except DBAPIError as error:
+            if self.fatal_error is not None and errno_of(error) == _NO_SUCH_SAVEPOINT:
+                raise self.fatal_error from None  # the end of `begin_nested()` has hidden a deadlock
+            raise
+        finally:
+            for name in methods:
+                vars(self._pooled).pop(name, None)
+                vars(connection).pop(name, None)
+            del _GUARDS[connection]
+
+    def keep(self) -> None:
+        """Protect what has been written so far from the application's rollbacks."""
+        self.connection.exec_driver_sql(SAVEPOINT)
+        if (root := self.connection.get_transaction()) is not None:
+            WRITERS.discard(root)
+
+    def require_intact(self) -> None:
+        """SQLAlchemy would go on in a new transaction or on a new connection, which has no receipt."""
+        if self.is_broken:
+            raise refusal(
+                f"once: the function has lost its transaction, so none of its rows are written; {IF_BROKEN}"
+            ) from self.fatal_error
+
+    def _undo(self) -> None:
+        if self.is_broken or self._had_autocommit:
+            return
+        try:
+            self.connection.exec_driver_sql(ROLLBACK_TO_SAVEPOINT)
+        except DBAPIError as error:
+            if errno_of(error) != _NO_SUCH_SAVEPOINT:
+                raise
+            # DDL has committed. If the savepoint is gone for another reason, the receipt goes too, which is noticed.
+            assert self._pooled.dbapi_connection is not None
+            self._pooled.dbapi_connection.rollback()
+
+    def _check_statement(self, _connection: object, _cursor: object, sql: str, values: Any, *_: object) -> Any:
+        if self.connection not in _GUARDS or sql.startswith("ROLLBACK TO "):
+            return sql, values
+        self.require_intact()
+        return _INSTEAD.get(sql.strip("; \n").upper(), sql), values
+
+    def _check_options(self, _connection: object, options: dict[str, Any]) -> None:
+        if "isolation_level" in options:
+            raise refusal("once: changing isolation_level would commit the function halfway; set it on the engine")
+
+
+@event.listens_for(Engine, "handle_error")
+def _note_fatal_error(context: ExceptionContext) -> None:
+    guard, error = _GUARDS.get(context.connection), context.sqlalchemy_exception
+    if guard is not None and (context.is_disconnect or errno_of(error) == _DEADLOCK):
+        guard.fatal_error = guard.fatal_error or error

@@ -1,0 +1,275 @@
+"""The transaction of `once` on an engine of SQLAlchemy.
+
+With an async engine, this code runs in SQLAlchemy's greenlet, where each statement awaits. It is safe to cancel:
+SQLAlchemy discards a connection whose statement was interrupted, and the receipt settles an interrupted COMMIT.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from sqlalchemy import Connection, CursorResult, Engine, TextClause, table, text
+from sqlalchemy.exc import DBAPIError, SQLAlchemyError, UnboundExecutionError
+from sqlalchemy.util import await_only
+
+from receiver.outbox import outages
+from receiver.outbox.tenants import qualified
+from receiver.receipts import guarded, held, unfinished
+from receiver.receipts.binding import Binding, current_binding
+from receiver.receipts.runs import refusal
+from receiver.records.outbox.core import with_colons
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
+    from receiver.receipts.sources import Source
+    from receiver.receipts.transaction import Transaction
+
+_A_WRITE: Final = table("receiver_receipts").insert()
+"""A session that sends reads to a replica chooses its primary for this."""
+_ADVICE: Final = {
+    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
+    1146: "once needs a session for the receiver's database, in which `receiver init` has created receiver_receipts",
+}
+
+
+class SessionTransaction:
+    """A `Transaction`. `passed` is the session that the function's caller has given it, or None."""
+
+    wants_rollback = False
+    if_open = (
+        "commit or roll back the session first, read a streamed result to its end, and do not pass a session yourself"
+    )
+    if_broken = guarded.IF_BROKEN
+
+    def __init__(self, source: Source, passed: Any = None) -> None:
+        self.sleep_on_loop: Callable[[float], None] | None = _sleep if source.is_async else None
+        self._source, self._passed = source, passed
+        self._owns_session = passed is None and not source.is_scoped
+        self._argument = passed
+        self._connection: Connection | None = None
+        self._binding: Binding | None = None
+        self._had_autocommit = False
+        self._tasks: list[held.Writer] = []
+        self._stale: WeakSet[Any] = WeakSet()
+
+    @property
+    def is_open(self) -> bool:
+        """A scoped session that has only read does not count, because `begin` can end its transaction."""
+        if self._passed is not None:
+            return True
+        return self._source.is_scoped and unfinished.has_work(self._session, self._bind.engine)
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether the function has caught a deadlock, or lost the connection."""
+        return self._binding is not None and self._binding.guard.is_broken
+
+    @property
+    def caught_error(self) -> BaseException | None:
+        """The error that has ended the transaction."""
+        return self._binding.guard.fatal_error if self._binding else None
+
+    def errno_of(self, error: Exception) -> int | None:
+        """Return the number of the driver's error."""
+        return guarded.errno_of(error)
+
+    def is_outage(self, error: Exception) -> bool:
+        """Not every driver has a number for a lost connection."""
+        return isinstance(error, DBAPIError) and (
+            error.connection_invalidated or outages.is_outage(error.orig or error)
+        )
+
+    def is_part_of(self, outer: Transaction) -> bool:
+        """Whether the outer call has the same engine, thread and asyncio task."""
+        return isinstance(outer, SessionTransaction) and self._outer_binding() is not None
+
+    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function without a receipt."""
+        try:
+            if (outer := self._outer_binding()) is not None:
+                outer.cover(self._session, self._source.factory)
+                with self._in_session(is_nested=True):
+                    return self._source.call(function, self._argument, args, kwargs)
+            if not self._has_mysql_engine or self.is_open:
+                with self._in_session(is_nested=False):
+                    return self._source.call(function, self._argument, args, kwargs)
+            self.begin()
+            value = self.call(function, args, kwargs)
+            self.prepare_commit()
+            self.commit()
+            return value
+        finally:
+            self.roll_back()
+
+    def begin(self) -> None:
+        """Take a connection from the application's pool."""
+        if not self._has_mysql_engine:
+            raise refusal("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
+        if self._session.in_transaction():  # it has only read, but has an old snapshot, and perhaps the only connection
+            try:
+                self._session.commit()
+            finally:
+                self._session.rollback()
+        self._connection = self._bind.engine.connect()
+        self._connection.begin()
+        self._had_autocommit = unfinished.has_autocommit(self._connection)
+        if self._had_autocommit:
+            self._connection.exec_driver_sql("SET autocommit = 0")
+
+    def execute(self, sql: str, values: Mapping[str, Any]) -> int:
+        """Execute one of our statements, and return how many rows it has found."""
+        return self._executed(sql, values).rowcount
+
+    def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
+        """Return the rows of one of our queries."""
+        return [tuple(row) for row in self._executed(sql, values)]
+
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function whose session uses the open transaction, and flush what it leaves."""
+        assert self._connection is not None
+        guard = guarded.Guard(self._connection, had_autocommit=self._had_autocommit)
+        self._binding = Binding(guard, self._stale)
+        self._binding.cover(self._session, self._source.factory)
+        with held.holding() as self._tasks, guard.guarding(), self._binding.applied():
+            return self._source.call(function, self._argument, args, kwargs)
+
+    def prepare_commit(self) -> None:
+        """Write the tasks that the function has sent."""
+        assert self._binding is not None
+        self._binding.guard.require_intact()
+        for write in self._tasks:
+            write(self._connection)
+
+    def commit(self) -> None:
+        """After any error, the outcome is unknown."""
+        assert self._connection is not None
+        try:
+            (self._connection.get_transaction() or self._connection.begin()).commit()
+        except BaseException:
+            self._connection.invalidate()  # SQLAlchemy would return it to the pool without a ROLLBACK
+            raise
+        self._binding = None
+
+    def run_commit_hooks(self) -> None:
+        """The session has called its listeners in its own `commit()`."""
+
+    def roll_back(self, *, reconnect: bool = False) -> None:
+        """Also return the connection to its pool. A repeated call gets its session anew."""
+        connection, self._connection = self._connection, None
+        binding, self._binding = self._binding, None
+        try:
+            if connection is not None:
+                self._release(connection, is_unfinished=binding is not None, discard=reconnect)
+        finally:
+            if binding is not None:
+                binding.forget_writes()
+            if self._owns_session and self._argument is not None:
+                self._session.close()
+            self._argument = self._passed
+
+    @contextmanager
+    def beside(self) -> Iterator[Transaction]:
+        """Our own connection is back in the pool by now, so a pool of one is enough."""
+        other = SessionTransaction(self._source)
+        try:
+            other.begin()
+            yield other
+        finally:
+            other.roll_back(reconnect=True)
+
+    @property
+    def _session(self) -> Session:
+        if self._argument is None or self._source.is_scoped:  # `remove()` replaces a scoped session
+            self._argument = self._source.factory()
+        session: Session = self._argument.sync_session if self._source.is_async else self._argument
+        return session
+
+    @cached_property
+    def _bind(self) -> Engine | Connection:
+        session: Any = self._session
+        try:
+            return self._session.get_bind(mapper=None, clause=_A_WRITE)
+        except UnboundExecutionError:
+            binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
+        engines: set[Engine | Connection] = set(binds.values())
+        if len(engines) != 1:
+            raise refusal(
+                "once cannot tell the session's engine; give it the one for the receiver's database as `bind`"
+            )
+        return engines.pop()
+
+    @property
+    def _has_mysql_engine(self) -> bool:
+        """A test may have SQLite instead, or a connection whose transaction it rolls back."""
+        return isinstance(self._bind, Engine) and self._bind.dialect.name == "mysql"
+
+    def _outer_binding(self) -> Binding | None:
+        binding = current_binding()
+        return binding if binding is not None and binding.can_cover(self._session, self._bind) else None
+
+    @contextmanager
+    def _in_session(self, *, is_nested: bool) -> Iterator[None]:
+        """Use the session's own transaction, which the function's `commit()` can end, and so its savepoint."""
+        session = self._session
+        is_mysql = self._bind.dialect.name == "mysql"
+        # Whoever has begun a transaction with work in it also ends it.
+        is_callers = session.in_transaction() and (is_nested or (self._has_mysql_engine and self.is_open))
+        savepoint = session.begin_nested() if is_callers else None
+
+        def innermost() -> Any:
+            return savepoint if savepoint and session.get_nested_transaction() is savepoint else self._session
+
+        try:
+            with ExitStack() as stack:
+                tasks = stack.enter_context(held.holding()) if is_mysql else []
+                yield
+            for write in tasks:
+                if not held.hold(write):
+                    write(self._session.connection(bind_arguments={"bind": self._bind}))
+            innermost().commit()
+        except BaseException:
+            with suppress(SQLAlchemyError):
+                innermost().rollback()
+            raise
+
+    def _release(self, connection: Connection, *, is_unfinished: bool, discard: bool) -> None:
+        is_clean = False
+        try:
+            with suppress(SQLAlchemyError):
+                if not (discard or connection.invalidated):
+                    if is_unfinished and not connection.in_transaction():
+                        connection.begin()  # SQLAlchemy believes that the session has ended the transaction
+                    connection.rollback()
+                    if self._had_autocommit:
+                        connection.exec_driver_sql("SET autocommit = 1")
+                    connection.close()
+                    is_clean = True
+        finally:
+            if not (is_clean or connection.closed):
+                connection.invalidate()
+                connection.close()
+
+    def _executed(self, sql: str, values: Mapping[str, Any]) -> CursorResult[Any]:
+        assert self._connection is not None
+        try:
+            return self._connection.execute(_statement(sql, self._bind.engine.url.database), values)
+        except DBAPIError as error:
+            if advice := _ADVICE.get(self.errno_of(error) or 0):
+                error.add_detail(advice)
+            raise
+
+
+@lru_cache(256)
+def _statement(sql: str, database: str | None) -> TextClause:
+    """Receipts stay in the engine's database, even if the task changes to a tenant's."""
+    return text(qualified(with_colons(sql), database.replace(":", r"\:")) if database else with_colons(sql))
+
+
+def _sleep(seconds: float) -> None:
+    await_only(asyncio.sleep(seconds))

@@ -1,0 +1,66 @@
+"""The argument `session` of `once`: where a call gets its session, and how that reaches the function."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, Final
+
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import await_only
+
+from orbit.sdk.usercode.functions import called
+from receiver.receipts.call import name_of
+
+_NAME: Final = "session"
+
+
+class Source:
+    """Raises TypeError if the factory does not suit the function."""
+
+    def __init__(self, factory: object, function: Callable[..., Any]) -> None:
+        if not isinstance(factory, scoped_session | sessionmaker | async_sessionmaker):
+            raise TypeError(
+                "once: session must be a scoped_session, a sessionmaker or an async_sessionmaker, not"
+                f" {type(factory).__name__}"
+            )
+        self.factory: Callable[[], Any] = factory
+        self.is_scoped = isinstance(factory, scoped_session)
+        self.is_async = isinstance(factory, async_sessionmaker)
+        if self.is_async and not inspect.iscoroutinefunction(called(function)):
+            raise TypeError(f"once: {name_of(function)} must be an async def, because it has an async_sessionmaker")
+        self.signature: inspect.Signature | None = None
+        """What callers pass, if that differs from what the function takes."""
+        self._position: int | None = None
+        if not self.is_scoped:
+            self._find_parameter(function)
+
+    def take_passed(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+        """Return the session that the caller has passed, or None, and the other arguments."""
+        if self.is_scoped:
+            return None, args, kwargs
+        at = self._position
+        if at is not None and at < len(args) and isinstance(args[at], Session | AsyncSession):
+            return args[at], args[:at] + args[at + 1 :], kwargs
+        others = dict(kwargs)
+        passed = others.pop(_NAME, None)
+        return passed() if isinstance(passed, scoped_session) else passed, args, others
+
+    def call(self, function: Callable[..., Any], session: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call the function with its session. An async one is awaited in the caller's asyncio task."""
+        if self._position is not None and self._position <= len(args):
+            args = (*args[: self._position], session, *args[self._position :])
+        elif not self.is_scoped:
+            kwargs = kwargs | {_NAME: session}
+        value = function(*args, **kwargs)
+        return await_only(value) if self.is_async else value
+
+    def _find_parameter(self, function: Callable[..., Any]) -> None:
+        signature = inspect.signature(function)
+        parameters = dict(signature.parameters)
+        if _NAME not in parameters:
+            raise TypeError(f"once: {name_of(function)} needs a parameter named session, by which it gets its session")
+        if parameters.pop(_NAME).kind < inspect.Parameter.VAR_POSITIONAL:
+            self._position = list(signature.parameters).index(_NAME)
+        self.signature = signature.replace(parameters=list(parameters.values()))

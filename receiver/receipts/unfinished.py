@@ -1,0 +1,55 @@
+"""Whether a session of SQLAlchemy has work that a COMMIT would disturb.
+
+A session also begins a transaction to read, and neither it nor MySQL tells whether that has written since. So importing
+this module starts to watch the statements of all engines.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+from weakref import WeakKeyDictionary, WeakSet
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.orm import Session, SessionTransactionOrigin
+
+WRITE: Final = re.compile(
+    r"(?>\s+|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
+)
+
+WRITERS: Final[WeakSet[Any]] = WeakSet()
+"""The transactions of connections that have written or locked rows."""
+_STREAMS: Final[WeakKeyDictionary[Any, Any]] = WeakKeyDictionary()
+"""The latest unbuffered cursor of a transaction. Any other statement would discard the rest of its rows."""
+
+
+def has_work(session: Session, engine: Engine) -> bool:
+    """Whether the session has changes, locks, an explicit `begin()`, or a result that it is still streaming."""
+    if (transaction := session.get_transaction()) is None:
+        return False
+    if transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction():
+        return True
+    if not session.is_active or session.new or session.deleted or any(map(session.is_modified, session.dirty)):
+        return True
+    connection = session.connection(bind_arguments={"bind": engine})
+    if (root := connection.get_transaction()) is None:
+        return False
+    is_streaming = getattr(_STREAMS.get(root), "connection", None) is not None  # a closed cursor has none
+    return is_streaming or (root in WRITERS and not has_autocommit(connection))
+
+
+def has_autocommit(connection: Connection) -> bool:
+    """Ask the driver, because SQLAlchemy does not know of `connect_args`."""
+    driver: Any = connection.connection.driver_connection
+    return bool(driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False))
+
+
+@event.listens_for(Engine, "do_execute")
+@event.listens_for(Engine, "do_executemany")
+def _note(cursor: Any, statement: str, _values: object, context: Any) -> None:
+    if context is None or (root := context.root_connection.get_transaction()) is None:
+        return
+    if WRITE.match(statement) or " FOR UPDATE" in statement:
+        WRITERS.add(root)
+    elif context.execution_options.get("stream_results"):
+        _STREAMS[root] = cursor
