@@ -154,6 +154,7 @@ def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
 @event.listens_for(Session, "after_transaction_end")
 def _on_end(_session: Session, transaction: SessionTransaction) -> None:
     if binding := current_binding():
+        vars(transaction).pop("_connection_for_bind", None)  # it is a reference cycle
         binding.note_end(transaction)
 
 

@@ -7,19 +7,25 @@ is submitted again because Orbit has lost it. An id of Celery would not do, beca
 from __future__ import annotations
 
 import hashlib
+import os
 import threading
 from functools import cached_property
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.mysql.dsn import DSN
 from orbit.protocol.json import strict
+from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason
 from receiver.app.exactly_once import CELERY
+from receiver.config.names import DSN_VARIABLE
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.finished import Finished
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit.sdk.runner.current import RunningAttempt
 
 IN_HOOK: Final = (
@@ -68,6 +74,14 @@ class Run:
             "attempt_id": self.context.attempt_id,
         }
 
+    @cached_property
+    def database(self) -> str | None:
+        """The name of the receiver's database, if this process knows it."""
+        try:
+            return DSN.parse(Environment(self._variables()).secret(DSN_VARIABLE), source=DSN_VARIABLE).database
+        except ValueError:
+            return None
+
     def admit_call(self) -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""
         if self.task_key is None:
@@ -79,6 +93,9 @@ class Run:
             raise Stopped  # nothing else can stop a thread, and the next attempt may be running
         if is_step and self.is_idempotent and self.attempt.is_draining() and self._can_go_on_elsewhere():
             raise GaveWay
+
+    def _variables(self) -> Mapping[str, str]:
+        return os.environ
 
     def _can_go_on_elsewhere(self) -> bool:
         return self.context.attempt_number < self.context.max_attempts and not self.context.cancelled.requested

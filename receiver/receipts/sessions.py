@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, lru_cache
+from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
@@ -21,7 +22,7 @@ from receiver.outbox import outages
 from receiver.outbox.tenants import qualified
 from receiver.receipts import guarded, held, unfinished
 from receiver.receipts.binding import Binding, current_binding
-from receiver.receipts.runs import refusal
+from receiver.receipts.runs import current_run, refusal
 from receiver.records.outbox.core import with_colons
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ _ADVICE: Final = {
     1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
     1146: "once needs a session for the receiver's database, in which `receiver init` has created receiver_receipts",
 }
+
+_standard_log: Final = getLogger("receiver.once")
 
 
 class SessionTransaction:
@@ -111,6 +114,8 @@ class SessionTransaction:
         """Take a connection from the application's pool."""
         if not self._has_mysql_engine:
             raise refusal("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
+        if (run := current_run()) is not None:
+            _warn_if_other_database(self._bind.engine.url.database, run.database)
         if self._session.in_transaction():  # it has only read, but has an old snapshot, and perhaps the only connection
             try:
                 self._session.commit()
@@ -269,6 +274,17 @@ class SessionTransaction:
 def _statement(sql: str, database: str | None) -> TextClause:
     """Receipts stay in the engine's database, even if the task changes to a tenant's."""
     return text(qualified(with_colons(sql), database.replace(":", r"\:")) if database else with_colons(sql))
+
+
+@lru_cache(256)
+def _warn_if_other_database(of_session: str | None, of_receiver: str | None) -> None:
+    """This is no error, because the receipts still commit with their rows, and a proxy can rename a database."""
+    if of_session and of_receiver and of_session.lower() != of_receiver.lower():
+        _standard_log.warning(
+            "once writes its receipts into the database %r, but retention only removes those in the receiver's, %r",
+            of_session,
+            of_receiver,
+        )
 
 
 def _sleep(seconds: float) -> None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from celery.app.trace import TraceInfo
 
 from orbit.sdk.runner.current import ATTEMPT
+from receiver.celery.database import database_variables
 from receiver.celery.messages import steps
 from receiver.celery.messages.conversion import MAPS, id_label_of, is_idempotent
 from receiver.celery.sending import collecting
@@ -39,6 +40,9 @@ class CeleryRun(runs.Run):
             raise runs.refusal(runs.IN_HOOK)
         super().admit_call()
         self.has_called = True
+
+    def _variables(self) -> Mapping[str, str]:
+        return database_variables()
 
     def _can_go_on_elsewhere(self) -> bool:
         """Its message is sent again, which needs no attempt."""

@@ -53,7 +53,11 @@ async def check(shop, armed, sessions, calls):
 
     assert await asyncio.to_thread(shop.in_task, sessions, lambda: sessions.once(save)) == calls
     await armed.wait(1)
-    assert (shop.words(), shop.receipts(), len(called)) == ("a", 1, calls)
+    assert (await committed(shop), len(called)) == (("a", 1), calls)
+
+
+async def committed(shop):
+    return await asyncio.to_thread(lambda: (shop.words(), shop.receipts()))
 
 
 @LONG
@@ -81,4 +85,4 @@ async def test_the_next_attempt_settles_a_cancelled_commit(shop, proxy, fault):
     await armed.wait(30)
     steps[0].get_loop().call_soon_threadsafe(steps[0].cancel)
     await running
-    assert ([step.cancelled() for step in steps], shop.words(), shop.receipts()) == ([True, False], "a", 1)
+    assert ([step.cancelled() for step in steps], await committed(shop)) == ([True, False], ("a", 1))

@@ -11,6 +11,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import sessionmaker
 
 from receiver import App, once
+from receiver.celery import joining
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.once_sessions import Base, Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
@@ -166,6 +167,22 @@ def test_a_call_that_ddl_has_committed_halfway_is_not_skipped(shop, sessions):
     assert shop.words() == ""
 
 
+def test_a_session_for_another_database_is_named(shop, mysql, caplog):
+    other = mysql.create_database("other")
+    sessions = Sessions("maker", mysql.create_account(other, ["ALL PRIVILEGES"], for_tests=True))
+    with sessions.opened():
+        sessions.once(lambda session: None)
+
+    def work():
+        with pytest.raises(DBAPIError, match="a session for the receiver's database"):
+            sessions.once(add)
+        return "refused"
+
+    assert shop.in_task(sessions, work) == "refused"
+    assert "retention only removes" in caplog.text
+    mysql.drop_database(other)
+
+
 @kinds("binds")
 def test_a_session_with_binds_uses_its_only_engine(shop, sessions):
     shop.in_task(sessions, lambda: [sessions.once(add), crash_first()])
@@ -290,6 +307,26 @@ def test_sent_tasks_commit_with_the_receipt(shop, sessions):
 
     shop.in_task(sessions, lambda: sessions.once(save))
     assert sorted(received) == ["a", "listener"]
+
+
+@kinds("scoped")
+def test_only_a_joining_inside_the_function_ties_tasks_to_its_rollbacks(shop, sessions):
+    received = []
+
+    @shop.task()
+    def notify(word):
+        received.append(word)
+
+    def save(session):
+        notify.delay("a")
+        with joining(session):
+            notify.delay("x")
+            session.rollback()
+            notify.delay("b")
+        crash_first()
+
+    shop.in_task(sessions, joining(sessions.factory)(lambda: sessions.once(save)))
+    assert sorted(received) == ["a", "b"]
 
 
 def test_the_steps_of_an_apps_async_task_run_concurrently(shop):
