@@ -37,8 +37,7 @@ OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
 NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one for its success; move on_success into it"
 
 USE_ONCE: Final = (
-    "replace that option with @once (without Django, only remove it), deploy while its queue is paused, and run"
-    " `receiver quarantine resubmit --all`"
+    "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
 )
 """The advice for a body that is too slow. Without the pause, a task could commit on a new worker and on an old one."""
 

@@ -79,8 +79,8 @@ def resubmit() -> None:
     """Run waiting exactly_once tasks as ordinary tasks.
 
     This is the way out for a task that is too slow for exactly_once. First pause its queue, replace the option with
-    @once, deploy, and resume the queue. Without Django, only remove the option. Each result is then stored together
-    with a new task, which has the same arguments. So the task is submitted once, and never if its body has committed.
+    @once, deploy, and resume the queue. Each result is then stored together with a new task, which has the same
+    arguments. So the task is submitted once, and never if its body has committed.
     This needs the settings of `receiver work`.
 
     The exit code is 0 if all are submitted, and 1 otherwise.
