@@ -96,6 +96,8 @@ IN_PAGES = sorted(
 def test_an_example_has_only_options_that_exist(example: str) -> None:
     program, *words = shlex.split(example)
     path: tuple[str, ...] = (program,)
+    if words[:1] == ["-A"] and any("-A" in option.opts for option in COMMANDS[path].params):
+        del words[:2]
     while words and (*path, words[0]) in COMMANDS:
         path = (*path, words.pop(0))
     command = COMMANDS[path]
