@@ -26,7 +26,7 @@ config/             the parts of the settings that senders also need
 records/            the tables: their definitions, statements and rows
 
 Each imports only what stands below it.
-It uses `orbit.sdk` and `orbit.mysql`. Only `django/dashboard/embedded.py` imports the platform, so that Django's admin
+It uses `orbit.sdk` and `orbit.mysql`. Only `dashboard/embedded.py` imports the platform, so that a web application
 can call an embedded Orbit in its own process. In `orbit`, only the launcher loads the receiver.
 """
 

@@ -177,7 +177,8 @@ async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Seque
         if changed:
             action = decision.action.value
             visit.record.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
-            _log.info("tasks changed by a person", action=action, by=visit.user, ids=[one.id for one in changed])
+            ids = " ".join(task.id for task in changed)  # the log would only name the type of a list
+            _log.info("tasks changed by a person", action=action, by=visit.user, ids=ids)
     return Counter("stopping" if one.status.state is State.RUNNING else "changed" for one in changed)
 
 

@@ -9,8 +9,7 @@ from datetime import UTC, datetime, tzinfo
 from functools import cache
 from html import unescape
 from http import HTTPStatus
-from importlib import resources
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.page.site import Content, html_of, templates_of
@@ -19,6 +18,7 @@ from orbit.runtime.monitor import Page
 from orbit.sdk import HTTPError, InvalidRequest, OrbitError
 from receiver.dashboard import decisions, pages
 from receiver.dashboard.fields import count_in, link
+from receiver.dashboard.frame import FILES, Fragment, static_file
 from receiver.dashboard.visit import Connections, Unavailable
 from receiver.observe.flows import FATES, members_done
 from receiver.observe.tasks.causes import meaning_of
@@ -33,14 +33,11 @@ if TYPE_CHECKING:
 
 ANSWER_S: Final = 20.0
 """Less than the 30 s after which gunicorn kills its worker."""
-STYLE: Final = "dashboard.css"
-SCRIPT: Final = "dashboard.js"
 
 Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Connections]]
 """Opens the connections for one request. It can raise Unavailable, OrbitError and DatabaseError."""
 _View: TypeAlias = Callable[[Reader, "Visit"], Awaitable[Content | Page]]
 
-_STATIC: Final = {STYLE: "text/css; charset=utf-8", SCRIPT: "text/javascript; charset=utf-8"}
 _REFUSALS: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT})
 _SURVEYS: Final = {"": pages.overview, "machinery": pages.machinery}
 _READING: Final[dict[str, _View]] = {
@@ -54,21 +51,13 @@ _CHANGING: Final[dict[str, _View]] = {
     "queue": decisions.change_queue,
     "run": decisions.run_schedule,
 }
-PATHS: Final = frozenset({*_STATIC, *_SURVEYS, *_READING, *_CHANGING})
-
-
-class Fragment(NamedTuple):
-    """A page without its frame. The frame must load STYLE and SCRIPT, by these relative links."""
-
-    title: str
-    html: str
-    status: HTTPStatus
+PATHS: Final = frozenset({*FILES, *_SURVEYS, *_READING, *_CHANGING})
 
 
 async def answer(visit: Visit, connect: Connect, within_s: float = ANSWER_S) -> Content | Page:
     """Return what to `render`, or a finished answer. Safe to cancel."""
-    if visit.path in _STATIC:
-        return Page(HTTPStatus.OK, _STATIC[visit.path], _file(visit.path))
+    if visit.path in FILES:
+        return static_file(visit.path)
     found = await _content(visit, connect, within_s)
     if isinstance(found, Page):
         return found
@@ -143,8 +132,3 @@ def _local(at: datetime, zone: tzinfo, pattern: str) -> str:
         return at.replace(tzinfo=at.tzinfo or UTC).astimezone(zone).strftime(pattern)
     except OverflowError:  # such as an ETA on the last day of the year 9999
         return at.isoformat(" ", "seconds")
-
-
-@cache
-def _file(name: str) -> bytes:
-    return (resources.files("receiver.dashboard") / "static" / name).read_bytes()

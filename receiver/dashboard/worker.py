@@ -6,15 +6,14 @@ import asyncio
 from contextlib import asynccontextmanager
 from functools import partial
 from http import HTTPStatus
-from importlib import resources
 from typing import TYPE_CHECKING, Final
 
 from orbit.page.access import CSRF_FIELD, user_of
 from orbit.page.share import Share, following_tasks, uninterrupted
-from orbit.page.site import templates_of
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import site
+from receiver.dashboard.frame import framed
 from receiver.dashboard.visit import Connections, Unavailable, Visit
 from receiver.observe.page.facts import Facts
 from receiver.observe.page.views import Pages
@@ -34,7 +33,6 @@ ANSWER_S: Final = EXCHANGE_S - 0.5
 AT_ONCE: Final = 2
 """Further requests wait. All have one share of the time, so with many at once, none would be finished in time."""
 
-_STYLE: Final = "frame.css"
 _NO_BUTTONS: Final = "For buttons, start the worker with --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
 
 
@@ -63,15 +61,10 @@ class Dashboard:
         self._client = client
         self._access, self._facts, self._share, self._machinery = access, facts, share, machinery
         self._places = asyncio.Semaphore(AT_ONCE)
-        self._frame = templates_of("receiver.dashboard").get_template("frame.html")
-        self._style = (resources.files("receiver.dashboard") / "static" / _STYLE).read_bytes()
 
     def views(self) -> dict[str, View]:
         """Return the function for each path."""
-        return {f"/{_STYLE}": self._send_style} | {f"/{path}": self._send_page for path in site.PATHS}
-
-    async def _send_style(self, _: Request) -> Page:
-        return Page(HTTPStatus.OK, "text/css; charset=utf-8", self._style)
+        return {f"/{path}": self._send_page for path in site.PATHS}
 
     async def _send_page(self, request: Request) -> Page:
         return await self._share.run(self._make_page(self._visit_of(request)))
@@ -95,9 +88,8 @@ class Dashboard:
         if isinstance(found, Page):
             return found
         fragment = site.render(found)
-        html = self._frame.render(fragment=fragment, styles=(_STYLE, site.STYLE), script=site.SCRIPT)
         # A proxy that probes the first page must not take it away during an outage, when it is needed most.
-        return Page(fragment.status if visit.path else HTTPStatus.OK, "text/html; charset=utf-8", html.encode())
+        return framed(fragment if visit.path else fragment._replace(status=HTTPStatus.OK))
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:

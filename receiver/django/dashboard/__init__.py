@@ -4,8 +4,6 @@ apps          checks what the app needs
 models        the two permissions
 admin         the entry in the admin, and who may open it
 views         gives a request to `receiver.dashboard`, and puts the answer into the admin's frame
-connections   opens the database and Orbit for one request
-embedded      calls an embedded Orbit in this process; no other module of the receiver imports the server
 
-A process only imports the last three when somebody opens the pages.
+A process only imports `views` when somebody opens the pages.
 """

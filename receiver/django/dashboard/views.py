@@ -1,10 +1,9 @@
-"""Answer a request of somebody who may look. It has its own event loop, so nothing stays behind for a fork to share."""
+"""Answer a request of somebody who may look."""
 
 from __future__ import annotations
 
-from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.contrib.admin.models import CHANGE, LogEntry
 from django.contrib.contenttypes.models import ContentType
@@ -14,21 +13,13 @@ from django.shortcuts import render
 from django.utils.log import log_response
 from django.utils.timezone import get_current_timezone
 
-from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import Page
-from orbit.runtime.process import loop
-from orbit.sdk import InvalidConfiguration
-from orbit.sdk.greenlets import separate_loops
 from receiver.dashboard.visit import Visit
+from receiver.django.config import project_variables
 from receiver.django.dashboard.apps import missing
 from receiver.django.dashboard.models import Tasks
 
-if TYPE_CHECKING:
-    from receiver.dashboard.site import Fragment
-
 _REFUSAL: Final = "You may only look. The buttons need the permission to retry, cancel and resolve tasks."
-
-_log: Final = get_logger(__name__)
 
 
 def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> Any:
@@ -36,7 +27,7 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
     request.current_app = admin_site.name
     if lacking := missing():  # gunicorn runs no system checks
         return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=lacking)
-    from receiver.dashboard import site  # it needs the extra
+    from receiver.dashboard import frame, hosted  # they need the extra
 
     visit = Visit(
         path=page,
@@ -48,37 +39,18 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
         csrf=("csrfmiddlewaretoken", get_token(request)),
         zone=get_current_timezone(),
     )
-    found = _answer(visit)
+    found = hosted.answer(visit, project_variables)
     _record(request.user, visit.record)
     if isinstance(found, str):
         return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=[found])
     if isinstance(found, Page):
         return HttpResponse(found.body, found.content_type, found.status, headers=found.headers)
-    files = {"style": site.STYLE, "script": site.SCRIPT}
+    files = {"style": frame.STYLE, "script": frame.SCRIPT}
     response = _framed(request, admin_site, found.status, page_title=found.title, html=found.html, **files)
     if found.status is HTTPStatus.SERVICE_UNAVAILABLE:
         # Django would log an error, and mail it to the ADMINS each time that an open page renews itself.
         log_response("%s: %s", found.title, request.path, response=response, request=request, level="warning")
     return response
-
-
-def _answer(visit: Visit) -> Fragment | Page | str:
-    """Return the page, or why there is none.
-
-    No exception may reach Django, because its reports show local variables, and ours have the password and the token.
-    """
-    try:
-        from receiver.dashboard import site
-        from receiver.django.dashboard.connections import connect
-
-        separate_loops()
-        found = loop.run(site.answer(visit, partial(connect, visit.user)))
-        return found if isinstance(found, Page) else site.render(found)
-    except InvalidConfiguration as error:
-        return str(error)
-    except Exception as error:  # noqa: BLE001 - see above
-        _log.exception("unexpected error")
-        return f"Unexpected {type(error).__name__}. The site's log has its position in the code."
 
 
 def _record(user: Any, changes: list[str]) -> None:

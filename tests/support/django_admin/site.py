@@ -136,27 +136,32 @@ class Site:
             await worker.logged(message("working"), within_s=120)
             yield worker
 
-    @asynccontextmanager
-    async def served(self, kind, prefix="", **variables):
-        with closing(socket.create_server(("127.0.0.1", 0))) as listener:
-            port = listener.getsockname()[1]
-            command = SERVERS[kind].format(fd=listener.fileno(), port=port).split()
-            if kind == "runserver":  # it cannot inherit a socket
-                listener.close()
-            log = self.folder / f"{port}.log"
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", *command),
-                cwd=ROOT,
-                env=self.variables | {"SITE_LOG": str(log), "SITE_PREFIX": prefix} | variables,
-                pass_fds=[] if kind == "runserver" else [listener.fileno()],
-                start_new_session=True,
-            )
-            try:
-                await eventually(lambda: _accepts(port), bool)
-                yield Server(f"http://127.0.0.1:{port}", log)
-            finally:
-                os.killpg(process.pid, signal.SIGKILL)
-                await process.wait()
+    def served(self, kind, prefix="", **variables):
+        return serving(SERVERS[kind], self.folder, self.variables | {"SITE_PREFIX": prefix} | variables)
+
+
+@asynccontextmanager
+async def serving(template, folder, variables):
+    """Run a web server, whose command has `{fd}` or `{port}`."""
+    with closing(socket.create_server(("127.0.0.1", 0))) as listener:
+        port = listener.getsockname()[1]
+        command = template.format(fd=listener.fileno(), port=port).split()
+        if "{port}" in template:  # runserver cannot inherit a socket
+            listener.close()
+        log = folder / f"{port}.log"
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", *command),
+            cwd=ROOT,
+            env={"SITE_LOG": str(log)} | variables,
+            pass_fds=[] if "{port}" in template else [listener.fileno()],
+            start_new_session=True,
+        )
+        try:
+            await eventually(lambda: _accepts(port), bool)
+            yield Server(f"http://127.0.0.1:{port}", log)
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
 
 
 async def _accepts(port):

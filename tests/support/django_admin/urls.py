@@ -33,7 +33,7 @@ def process(_):
 
 def break_pages(_):
     """Give the pages a bug, in a place whose callers have the password and the token."""
-    from receiver.django.dashboard import connections
+    from receiver.dashboard import connections
 
     connections.located = None
     return HttpResponse()

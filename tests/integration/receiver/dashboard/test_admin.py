@@ -141,14 +141,15 @@ async def test_a_half_loaded_dump_and_a_missing_migration_are_messages(site, ser
 LOAD_BEGINS = f"""
 import asyncio
 from django.db import connection
-from receiver.django.dashboard.connections import connect
+from receiver.dashboard.connections import connect
+from receiver.django.config import project_variables
 from receiver.records.state import embedded_queue
 
 def move(old, new):
     connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")
 
 async def request():
-    async with connect("alice") as (settings, client, lanes, _):
+    async with connect(project_variables, "alice") as (settings, client, lanes, _):
         await asyncio.to_thread(move, "{LAST}", "not_yet_loaded")
         changes = client.pause_queue(settings.credentials.queue_id), lanes.run(embedded_queue, budget_s=5)
         print(*(type(one).__name__ for one in await asyncio.gather(*changes, return_exceptions=True)))

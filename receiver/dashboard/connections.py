@@ -1,4 +1,4 @@
-"""The connections of one request, from the same settings as `manage.py receiver` has."""
+"""The connections of one request in an application's web process, from the same settings as the commands have."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.dashboard.visit import Connections, Unavailable
-from receiver.django.config import project_variables
-from receiver.django.installed import EMBEDDED_APP, is_embedded
+from receiver.django.installed import EMBEDDED_APP, is_embedded, is_running
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for
 from receiver.handler.call import VARIABLE
 from receiver.records.access import if_migrated
@@ -18,36 +17,31 @@ from receiver.settings import URL_VARIABLE, WRONG, load_consume, load_dsn
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Mapping
 
     from orbit.mysql.dsn import DSN
 
 LANES: Final = 2
 """A page opens at most so many connections to read, and a button as many again to write."""
 _NAME: Final = "dashboard"
-_NO_ORBIT: Final = (
-    f'the settings name no Orbit, and the database has no embedded one; set {URL_VARIABLE}, or add "{EMBEDDED_APP}" to'
-    " INSTALLED_APPS. If a backup is being loaded, wait until that is over"
-)
 
 
 @asynccontextmanager
-async def connect(user: str) -> AsyncIterator[Connections]:
+async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) -> AsyncIterator[Connections]:
     """Act on behalf of the user. Raises Unavailable, OrbitError and DatabaseError. Safe to cancel."""
     async with AsyncExitStack() as stack:
         try:
-            connections = await _open(stack, user)
+            connections = await _open(stack, dict(read_variables()), user)
         except WRONG as error:
             raise Unavailable(f"Check the settings. {error}") from None
         yield connections
 
 
-async def _open(stack: AsyncExitStack, user: str) -> Connections:
-    variables = project_variables()
+async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> Connections:
     variables.pop(VARIABLE, None)  # reading the settings would import the handler
     dsn, transport = load_dsn(variables), None
     if await _uses_embedded(variables, dsn):
-        from receiver.django.dashboard.embedded import in_process
+        from receiver.dashboard.embedded import in_process
 
         node = await stack.enter_async_context(in_process(dsn, variables, lanes=LANES, name=_NAME))
         if not await _is_recorded(node.pool):
@@ -67,8 +61,16 @@ async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
     if not is_embedded():  # `receiver init --embedded` works without the app
         async with LanePool(dsn, 1, name=_NAME) as lanes:
             if not await _is_recorded(lanes):
-                raise Unavailable(_NO_ORBIT)
+                raise Unavailable(_no_orbit())
     return True
+
+
+def _no_orbit() -> str:
+    install = f'add "{EMBEDDED_APP}" to INSTALLED_APPS' if is_running() else "run `receiver init --embedded`"
+    return (
+        f"the settings name no Orbit, and the database has no embedded one; set {URL_VARIABLE}, or {install}."
+        " If a backup is being loaded, wait until that is over"
+    )
 
 
 async def _is_recorded(lanes: LanePool) -> bool:

@@ -1,0 +1,167 @@
+"""The dashboard as an ASGI app, behind the login of the application that mounts it.
+
+The application's event loop only checks a request. Our own threads import the pages, read the database and fill the
+templates, so an outage holds neither that loop nor the threads of the application's views.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from urllib.parse import parse_qsl, quote
+
+from starlette.concurrency import run_in_threadpool
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
+
+from orbit.page.access import CSRF_FIELD
+from orbit.page.site import HEADERS
+from orbit.runtime.logs import get_logger
+from orbit.runtime.monitor import FORM_BYTES, FORM_S, Page
+from orbit.sdk.greenlets import separate_loops
+from receiver.dashboard import csrf, frame
+from receiver.dashboard.visit import Visit
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
+
+AT_ONCE: Final = 4
+"""Further requests of a process wait, which limits its threads and its connections to MySQL."""
+
+_Decision: TypeAlias = tuple[str, str] | Response | None
+_Authorize: TypeAlias = Callable[[Request], _Decision | Awaitable[_Decision]]
+
+_METHODS: Final = ("GET", "HEAD", "POST")
+_HEADERS: Final = {**HEADERS, "Cache-Control": "no-store"}
+_NO_ACCESS: Final = "You may not see the tasks. Log in with an account that may."
+_NO_BUTTONS: Final = "You may only look. The buttons need the permission to change tasks."
+_FOREIGN_FORM: Final = "This form is from another site, or its cookie is missing. Open the page again, and repeat it."
+_EXPECTED: Final = 'give asgi_app an `authorize` that returns (name, "view"), (name, "change"), None or a Response'
+
+_log: Final = get_logger(__name__)
+
+
+def asgi_app(app: Any, /, *, authorize: _Authorize | None = None) -> ASGIApp:
+    """Return the dashboard of a Celery app or an App, to be mounted under any path. This connects to nothing.
+
+    `authorize` is a plain or async function that gets Starlette's Request. It returns `(name, "view")` or
+    `(name, "change")` to admit a user, None to refuse, or a Starlette Response, such as a redirect to the login.
+    Any other value refuses too, and without the function, everybody is refused.
+
+    Raises TypeError if an argument has a wrong type.
+    """
+    if not hasattr(app, "task"):
+        raise TypeError(f"asgi_app needs a Celery app or an App, not a {type(app).__name__}")
+    if not (authorize is None or callable(authorize)):
+        raise TypeError(f"authorize must be a function, not a {type(authorize).__name__}")
+    return _Dashboard(app, authorize)
+
+
+class _Dashboard:
+    def __init__(self, app: Any, authorize: _Authorize | None) -> None:
+        self._app, self._authorize = app, authorize
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Safe to cancel: a change that has begun goes on in its thread, and is logged there."""
+        if scope["type"] == "websocket":
+            await send({"type": "websocket.close"})
+        if scope["type"] != "http":
+            return
+        separate_loops()  # under gevent, a WSGI adapter's loop would otherwise seem to run in our threads too
+        match await self._decide(Request(scope)):  # without `receive`, it cannot use up the form
+            case Response() as response:
+                pass
+            case (str(user), "view" | "change" as permission) if user.strip():
+                response = await self._respond(Request(scope, receive), user, may_change=permission == "change")
+            case wrong:
+                if wrong is not None or self._authorize is None:
+                    _log.error("dashboard cannot authorize", returned=type(wrong).__name__, todo=_EXPECTED)
+                response = _text(HTTPStatus.FORBIDDEN, _NO_ACCESS)
+        await response(scope, receive, send)
+
+    async def _decide(self, request: Request) -> object:
+        """The function's exceptions reach the application, whose handlers turn an HTTPException into its response."""
+        if self._authorize is None:
+            return None
+        if inspect.iscoroutinefunction(self._authorize):
+            return await self._authorize(request)
+        decision = await run_in_threadpool(self._authorize, request)
+        return await decision if inspect.isawaitable(decision) else decision
+
+    async def _respond(self, request: Request, user: str, *, may_change: bool) -> Response:
+        if request.method not in _METHODS:
+            return Response(None, HTTPStatus.METHOD_NOT_ALLOWED, {**_HEADERS, "Allow": ", ".join(_METHODS)})
+        path, root = request.scope["path"], request.scope.get("root_path", "").rstrip("/")
+        last = path.rpartition("/")[2]
+        if root and path == root:  # the pages' relative links need the slash
+            return RedirectResponse(f"./{quote(last)}/", headers=_HEADERS)
+        # With `FastAPI(root_path=...)`, the root has a proxy's prefix that the path lacks.
+        page = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last
+        if page in frame.FILES:  # these must not wait behind pages during an outage
+            return _response_of(await run_in_threadpool(frame.static_file, page))
+
+        token, is_post = csrf.token_for(request.cookies), request.method == "POST"
+        form = await _read_form(request, token) if is_post else {}
+        if isinstance(form, Response):
+            return form
+        visit = Visit(
+            path=page,
+            fields={**request.query_params, **form},
+            is_post=is_post,
+            user=user,
+            may_change=may_change,
+            refusal=_NO_BUTTONS,
+            csrf=(CSRF_FIELD, token),
+        )
+        response = await asyncio.wrap_future(_threads(os.getpid()).submit(self._make_page, visit, time.monotonic()))
+        response.headers["Set-Cookie"] = csrf.cookie_with(token, is_https=request.scope.get("scheme") == "https")
+        return response
+
+    def _make_page(self, visit: Visit, queued_at: float) -> Response:
+        from receiver.dashboard import hosted  # it loads most of the receiver
+
+        found = hosted.answer(visit, self._variables, waited_s=time.monotonic() - queued_at)
+        for change in visit.record:
+            _log.info("dashboard action", by=visit.user, change=change)
+        if isinstance(found, str):
+            return _text(HTTPStatus.INTERNAL_SERVER_ERROR, found)
+        return _response_of(found if isinstance(found, Page) else frame.framed(found))
+
+    def _variables(self) -> dict[str, str]:
+        return dict(os.environ)
+
+
+@cache
+def _threads(_pid: int) -> ThreadPoolExecutor:
+    """Each process needs its own, because threads do not survive a fork."""
+    return ThreadPoolExecutor(AT_ONCE, thread_name_prefix="dashboard")
+
+
+async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
+    """Return the fields of one of our own forms, or the refusal. Safe to cancel."""
+    body = bytearray()
+    try:
+        async with asyncio.timeout(FORM_S):
+            async for chunk in request.stream():
+                body += chunk
+                if len(body) > FORM_BYTES:
+                    return _text(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"A form can have at most {FORM_BYTES:,} bytes.")
+    except (TimeoutError, ClientDisconnect):
+        return _text(HTTPStatus.REQUEST_TIMEOUT, "The form has not arrived completely, so nothing was changed.")
+    form = dict(parse_qsl(body.decode(errors="replace")))
+    return form if csrf.is_own_form(form, request.headers, token) else _text(HTTPStatus.FORBIDDEN, _FOREIGN_FORM)
+
+
+def _response_of(page: Page) -> Response:
+    return Response(page.body, page.status, {**page.headers, **_HEADERS}, page.content_type)
+
+
+def _text(status: HTTPStatus, text: str) -> Response:
+    return PlainTextResponse(f"{text}\n", status, _HEADERS)

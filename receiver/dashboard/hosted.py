@@ -1,0 +1,43 @@
+"""Answer a visit in an application's web process.
+
+Each visit has its own event loop and its own connections, so nothing stays behind for a fork to share.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.logs import get_logger
+from orbit.runtime.monitor import Page
+from orbit.runtime.process import loop
+from orbit.sdk import InvalidConfiguration
+from orbit.sdk.greenlets import separate_loops
+from receiver.dashboard import site
+from receiver.dashboard.connections import connect
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from receiver.dashboard.frame import Fragment
+    from receiver.dashboard.visit import Visit
+
+_log: Final = get_logger(__name__)
+
+
+def answer(
+    visit: Visit, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
+) -> Fragment | Page | str:
+    """Return the page, or why there is none. This blocks. `waited_s` counts towards the visit's time limit.
+
+    No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
+    """
+    try:
+        separate_loops()
+        found = loop.run(site.answer(visit, partial(connect, read_variables, visit.user), site.ANSWER_S - waited_s))
+        return found if isinstance(found, Page) else site.render(found)
+    except InvalidConfiguration as error:
+        return str(error)
+    except Exception as error:  # noqa: BLE001 - see above
+        _log.exception("unexpected error")
+        return f"Unexpected {type(error).__name__}. The site's log has its position in the code."
