@@ -36,7 +36,7 @@ _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKE
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
 _MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
 _END_MARK: Final = re.compile(rf"{re.escape(HANDED_BACK)}[0-9a-f]{{32}}{WITH_END}")
-_OF_END: Final = frozenset({"$exactly_once", "end", "continued"})
+_OF_END: Final = frozenset({"$exactly_once", "end", "continued", "continued_as"})
 _UUID: Final = re.compile(r"[0-9A-Fa-f]{8}(-?[0-9A-Fa-f]{4}){3}-?[0-9A-Fa-f]{12}")
 _HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
 _REVEALED: Final = re.compile(r"(Can't retry [^\n]{1,500}?\]) args:[(\[].*", re.DOTALL)
@@ -86,7 +86,8 @@ def has_end(result: str) -> bool:
 def continuation_in(result: str) -> str | None:
     """Return the error code that a success stands for if its task has neither succeeded nor failed.
 
-    After an attempt with an unknown effect, a worker can only report Celery's retry as a success.
+    After an attempt with an unknown effect, a worker can only report Celery's retry as a success. Workers before 0.8.0
+    do not name the code, and with our result backend, `replace` has that of `Ignore`. Then the end's steps decide.
     """
     if (
         not has_end(result)
@@ -94,6 +95,8 @@ def continuation_in(result: str) -> str | None:
         or (members := _parse(result)).get("continued") is not True
     ):
         return None
+    if (code := str(members.get("continued_as"))) in CONTINUED:
+        return code
     return "CELERY_RETRY" if _object(members.get("end")).get("steps") else "CELERY_IGNORED"
 
 

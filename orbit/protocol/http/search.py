@@ -33,6 +33,7 @@ class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
     has not acknowledged, if it has failed there or has an `exactly_once` body; `only_cause` leaves out those that have
     failed there with another cause. `delayed` only concerns waiting tasks. `since` and `until` limit the time at which
     a task has got its state. With `announcements`, those of Celery are found in any state.
+    `unstored` also finds a run of Celery whose unacknowledged result holds its next run.
     """
 
     subscription_id: Id

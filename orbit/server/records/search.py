@@ -89,6 +89,9 @@ _UNACKNOWLEDGED: Final = " UNION ALL ".join(
     f" WHERE subscription_id = $subscription_id AND phase = {phase} ORDER BY delivery_no DESC LIMIT {LOOKED_AT})"
     for phase in Phase
 )
+_HOLDS_NEXT_RUN: Final = f"""
+    (t.error_code IN {tuple(CONTINUED)} OR LOCATE('"continued":true', t.result)) AND LOCATE('"steps":', t.result)
+"""
 UNSTORED: Final = with_names(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ STRAIGHT_JOIN t.task_id FROM ({_UNACKNOWLEDGED}) AS d
@@ -97,7 +100,7 @@ UNSTORED: Final = with_names(
     WHERE COALESCE(d.cause = $only_cause, TRUE) AND (
         d.cause IS NOT NULL OR d.phase = {Phase.EXPIRED} OR (
             LEFT(t.result, {len(HANDED_BACK) + 32}) = CONCAT($handed_back, t.task_id)
-            AND SUBSTRING(t.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}'
+            AND (SUBSTRING(t.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}' OR {_HOLDS_NEXT_RUN})
         )
     )
     """
@@ -146,7 +149,7 @@ async def among(tx: Transaction, task_ids: Sequence[str], values: Mapping[str, A
 
 
 async def unstored(tx: Transaction, values: Mapping[str, Any]) -> Found:
-    """Return the wanted tasks whose result has failed or has a body, among the newest unacknowledged ones."""
+    """Return the wanted tasks whose result failed or has a body or a next run, among the newest unacknowledged ones."""
     rows = await _fetch(tx, UNSTORED, values, handed_back=HANDED_BACK)
     return await among(tx, [task_id for (task_id,) in rows], values, any_run=True)
 

@@ -16,7 +16,7 @@ from receiver.app.exactly_once import hands_back
 from receiver.celery.messages import encrypted, large
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
-from receiver.celery.tracer.run import NON_FINAL_CODES
+from receiver.celery.tracer.run import NON_FINAL_CODES, continued_members
 from receiver.encryption.cipher import length_for
 from receiver.flows.end import End, result_with
 
@@ -45,7 +45,7 @@ def with_end(
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
             # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
             # further attempts, and its retry is one.
-            return result_with(_written(collector, headers, packing.ROOM), context.task_id, continued=True)
+            return result_with(_written(collector, headers, packing.ROOM), context.task_id, **continued_members(stop))
         if encrypted.is_running() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise

@@ -22,7 +22,7 @@ from celery.worker.state import revoked
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.task_logs import rename_task
-from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
+from orbit.sdk.runner.handlers import Withdrawn, WorkerCancelled, WorkerFailure
 from receiver.app.retries import TASK_RAISED
 from receiver.celery.messages import envelope, first_sent, large, steps
 from receiver.celery.messages.conversion import Message, received
@@ -133,3 +133,11 @@ class Run:
 def seconds(limit: float | str | None) -> float | None:
     """Return a time limit as a number. One from an environment variable is a text. Raises ValueError."""
     return (float(limit or 0) or None) if isinstance(limit, str) else limit
+
+
+def continued_members(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
+    """Return the members of a success that stands for one of NON_FINAL_CODES.
+
+    It has no details, without which a task's own Reject would look like a pause for a deploy. So that is a retry.
+    """
+    return {"continued": True, "continued_as": RETRIED if stop.code == REQUEUED and stop.details else stop.code}

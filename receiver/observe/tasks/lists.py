@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from orbit.protocol.celery_names import name_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
-from orbit.protocol.http.tasks import TaskState
+from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.json.values import format_time, parse_time
 from receiver.inbox.attempts import RETRYING
 from receiver.observe.flows import HELD
@@ -33,6 +33,7 @@ from receiver.records.quarantine import State as Keeping
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from orbit.protocol.http.search import FoundTask
     from receiver.observe.tasks.reader import Reader, Task
     from receiver.records.outbox.unsent import Unsent
 
@@ -263,9 +264,17 @@ async def _in_orbit(reader: Reader, conditions: Mapping[str, Any], home: str | N
     found = [
         (run.position, task)
         for run, task in zip(page.tasks, await reader.of_runs(page.tasks), strict=True)
-        if home in {None, _home(task)} and not (task.status.place is Place.ORBIT and is_replaced(run))
+        if _is_listed(run, task, home)
     ]
     return _Batch(found, page.next or None)
+
+
+def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
+    if task.status.place is Place.ORBIT and is_replaced(run):
+        # Until a worker has stored this run's result, the next run exists nowhere else, so this one stands for it.
+        is_unstored = bool(run.delivery and run.delivery.state is not DeliveryState.ACKED) and not task.facts.is_stored
+        return home == "results" and is_unstored
+    return home in {None, _home(task)}
 
 
 async def _unsent(reader: Reader, state: RowState, queue_id: str, at: str, most: int) -> _Batch:

@@ -7,6 +7,8 @@ from secrets import token_urlsafe
 import pytest
 
 from receiver.observe.tasks import history
+from receiver.observe.tasks.state import State
+from receiver.observe.tasks.summary import summary_of
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
@@ -39,6 +41,9 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
             assert [word for word in ("Failed", "exception", "urgent") if word in page.html] == [], name
 
     await assert_pages()
+    assert sorted(await desk.listed(state=State.WAITING)) == sorted(NAMES)
+    async with desk.reading() as reader:
+        assert sum(queue.waiting for queue in (await summary_of(reader)).queues) == len(NAMES)
     desk.broken.unlink()
     async with working(desk):
         await desk.until(**dict.fromkeys(NAMES, "succeeded"))
