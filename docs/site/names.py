@@ -10,6 +10,7 @@ RECEIVER = (
     "receiver",
     "receiver.outbox",
     "receiver.celery",
+    "receiver.dashboard",
     "receiver.django",
     "receiver.django.outbox",
     "receiver.django.tasks",

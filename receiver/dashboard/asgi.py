@@ -135,7 +135,13 @@ class _Dashboard:
         return _response_of(found if isinstance(found, Page) else frame.framed(found))
 
     def _variables(self) -> dict[str, str]:
-        return dict(os.environ)
+        """These are read for each request, because a factory can configure its Celery app after mounting this one."""
+        celery = getattr(self._app, "celery", self._app)  # an App has a Celery app or None
+        if celery is None:
+            return dict(os.environ)
+        from receiver.celery.database import variables_of  # it needs Celery
+
+        return variables_of(celery)
 
 
 @cache

@@ -15,6 +15,7 @@ from receiver.dashboard import asgi_app
 from tests.support.receiver.troubled_jobs import celery
 
 sys.modules["django"] = None
+celery.conf.receiver_database_url = os.environ["SITE_DATABASE"]
 logging.basicConfig(filename=os.environ["SITE_LOG"], level=logging.INFO)
 
 

@@ -14,7 +14,15 @@ from tests.support.checkout import ROOT
 
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 EXAMPLES = sorted((ROOT / "examples").rglob("*.py"))
-PUBLIC = {"orbit.sdk", "orbit.sdk.sync", "orbit.sdk.testing", "receiver", "receiver.django", "receiver.testing"}
+PUBLIC = {
+    "orbit.sdk",
+    "orbit.sdk.sync",
+    "orbit.sdk.testing",
+    "receiver",
+    "receiver.dashboard",
+    "receiver.django",
+    "receiver.testing",
+}
 
 
 def programs(path: Path) -> list[str]:

@@ -6,8 +6,8 @@ import pytest
 
 from orbit.protocol import celery
 from orbit.protocol.limits import Limits
-from orbit.sdk.usercode.results import text_of
 from orbit.sdk.runner.handlers import Withdrawn
+from orbit.sdk.usercode.results import text_of
 from receiver.celery.tracer.run import continued_members
 from receiver.flows.end import End, Step, result_with
 

@@ -28,7 +28,7 @@ SERVERS = {
 @pytest.fixture
 def served(embedded, monkeypatch, tmp_path):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
-    variables = {"PATH": os.environ["PATH"], "MOUNT": MOUNT, **embedded.variables}
+    variables = {"PATH": os.environ["PATH"], "MOUNT": MOUNT, "SITE_DATABASE": embedded.dsn.render()}
     return lambda kind: serving(SERVERS[kind], tmp_path, variables)
 
 
