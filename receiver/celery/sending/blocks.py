@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from threading import get_ident
 from typing import Any, Final
+
+
+@dataclass(slots=True)
+class Outcome:
+    """How a block has ended."""
+
+    has_raised: bool = False
 
 
 @dataclass(slots=True)
@@ -17,16 +25,25 @@ class Block:
     outer: Block | None
     has_sent: bool = False
     has_committed: bool = False
-    has_raised: bool = False
+    outcome: Outcome = field(default_factory=Outcome)
+    cancelled_in: int | None = None
+    """The thread of the event loop, if the block was cancelled. It has then only ended for that thread."""
+
+    def end(self, *, has_raised: bool, is_cancelled: bool) -> None:
+        """A cancellation does not stop the thread of a plain view, whose tasks must not commit without its rows."""
+        self.outcome.has_raised = has_raised
+        if is_cancelled:
+            self.cancelled_in = get_ident()
+            self.outcome = Outcome()  # that thread has got no exception, so a warning names what it loses
+        else:
+            self.find_session = None
 
 
-@dataclass(frozen=True, slots=True)
 class SentTask:
-    """What the warning for a lost task needs to know."""
+    """What the warning for a lost task needs. A pooled connection keeps this, so it must not refer to the session."""
 
-    name: str
-    block: Block
-    follows_commit: bool
+    def __init__(self, name: str, block: Block, follows_commit: bool) -> None:
+        self.name, self.outcome, self.follows_commit = name, block.outcome, follows_commit
 
 
 INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block", default=None)
@@ -35,6 +52,6 @@ INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block",
 def current() -> Block | None:
     """Return the innermost block that has not ended."""
     block = INNERMOST.get()
-    while block is not None and block.find_session is None:
+    while block is not None and (block.find_session is None or block.cancelled_in == get_ident()):
         block = block.outer
     return block

@@ -6,7 +6,7 @@
 - In `after_commit` and `after_rollback`, a session refuses statements. The task then commits by itself, or with the
   enclosing transaction if only a savepoint has ended.
 
-A depth is a number of open savepoints. Nothing here refers to a session for longer than its block, so that one which
+A depth is a number of open savepoints. Nothing here keeps a session or a connection alive, so that a session which
 the application drops still frees its connection.
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
@@ -56,8 +57,7 @@ class _Joining:
         self._token = blocks.INNERMOST.set(self._block)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        self._block.find_session = None
-        self._block.has_raised = error_type is not None
+        self._block.end(has_raised=error_type is not None, is_cancelled=error_type is CancelledError)
         try:
             blocks.INNERMOST.reset(self._token)
         except ValueError:

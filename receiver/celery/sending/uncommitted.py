@@ -38,7 +38,7 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
     to the rows of that commit.
     """
     is_raising = sys.exception() is not None
-    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.block.has_raised)}:
+    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.outcome.has_raised)}:
         _standard_log.warning(_WARNING, ", ".join(sorted(names)))
 
 

@@ -4,7 +4,10 @@
 import asyncio
 import gc
 from asyncio import to_thread
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, suppress
+from contextvars import copy_context
+from threading import Barrier
 
 import httpx
 import pytest
@@ -18,6 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from receiver.celery import joining
 from receiver.outbox.alone import DSNConnections
+from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 from tests.support.receiver.library import engine_of
 
@@ -242,6 +246,35 @@ async def test_a_commit_that_is_cancelled_in_the_pool_sends_nothing(site, engine
         with pytest.raises(asyncio.CancelledError):
             await running
     assert (await ran(site), logged(caplog)) == ([], [])
+
+
+@pytest.mark.long
+async def test_the_thread_of_a_cancelled_view_stays_in_its_session(site, shop, caplog):
+    session = Session(engine_of(shop.run_dsn))
+    with suppress(asyncio.CancelledError), joining(session):
+        of_view = copy_context()
+        raise asyncio.CancelledError
+    await to_thread(of_view.run, site.echo.delay, 1)
+    await to_thread(session.close)
+    assert (await ran(site), len(logged(caplog))) == ([], 1)
+
+
+@pytest.mark.long
+async def test_senders_without_a_transaction_share_ten_connections(site, monkeypatch):
+    inside, counts, ten = [], [], Barrier(10, timeout=DEADLINE_S)
+    borrow = DSNConnections._borrow
+
+    def counting(*arguments):
+        inside.append(None)
+        counts.append(len(inside))
+        ten.wait()
+        borrow(*arguments)
+        inside.pop()
+
+    monkeypatch.setattr(DSNConnections, "_borrow", counting)
+    with ThreadPoolExecutor(40) as threads:
+        await to_thread(list, threads.map(site.echo.delay, range(40)))
+    assert max(counts) == 10
 
 
 @pytest.mark.long
