@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from celery import states
 from celery.app import backends
-from celery.backends.base import BaseBackend
+from celery.backends.base import BaseBackend, BaseKeyValueStoreBackend
 from celery.exceptions import BackendError, ImproperlyConfigured, TaskRevokedError
 from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
@@ -26,7 +26,7 @@ from receiver.celery import failures
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MESSAGE_BYTES
-from receiver.celery.results import chords, contents, members
+from receiver.celery.results import bulk, chords, contents, members
 from receiver.celery.sending import alone, collecting
 from receiver.celery.tracer import errbacks
 from receiver.flows.end import State
@@ -35,13 +35,15 @@ from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
-_IDS_AT_ONCE: Final = 200
 _OPEN_CHORDS_MOST: Final = 1000
 """Chords that are nested are open at the same time, and one whose sender has raised an exception stays open."""
 
 
-class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
-    """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is away."""
+class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # - Celery ships no types
+    """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is away.
+
+    Airflow only reads in bulk from a key-value store. So this is one, but only for reading the states of tasks.
+    """
 
     supports_autoexpire = True
     supports_native_join = True
@@ -55,6 +57,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_OPEN_CHORDS_MOST)
         """For each chord that is being sent, how to write its size."""
         errbacks.intercept(self)
+        bulk.install()
 
     def as_uri(self, include_password: bool = False) -> str:
         """Return the text for banners and logs."""
@@ -144,13 +147,23 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         return min(math.ceil(float(self.expires or 0)) or NEVER_S, NEVER_S)
 
     def _get_task_meta_for(self, task_id: str) -> dict[str, Any]:
-        """A hook of the running task sees its end, as it would with any other backend."""
-        result_id, collector = stored_id(task_id), collecting.current()
-        if collector is not None and (own := collector.states.get(result_id)) and own.expires_s:
-            return self.meta_in(own.content)
-        for _, content in self.read(results.READ, [result_id]):
+        result_id = stored_id(task_id)
+        if content := _collected(result_id):
             return self.meta_in(content)
+        if content := bulk.content_of(result_id):
+            return self.meta_in(_whole(result_id, content))
         return {"status": states.PENDING, "result": None}
+
+    def mget(self, keys: Sequence[bytes]) -> list[bytes | str | None]:
+        """Return the state for each key of `get_key_for_task` as `decode_result` takes it, or None if there is none."""
+        ids = [stored_id(self._strip_prefix(key)) for key in keys]
+        stored = dict(self.read(results.READ, ids))
+        found = [_collected(result_id) or stored.get(result_id) for result_id in ids]
+        return [None if content is None else _serialized_in(content) for content in found]
+
+    def get(self, key: bytes) -> bytes | str | None:
+        """Like `mget`, for one key."""
+        return self.mget([key])[0]
 
     def wait_for(
         self, task_id: str, *arguments: Any, on_interval: Callable[[], object] | None = None, **options: Any
@@ -195,16 +208,12 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
 
     def read(self, query: str, ids: Sequence[str], **more: object) -> Iterator[tuple[str, str]]:
         """Yield the stored ids that a query of `results` finds, with their whole contents. Not for applications."""
-        for start in range(0, len(ids), _IDS_AT_ONCE):
-            values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK, **more}
-            for result_id, content in alone.fetch(query, values):
-                yield result_id, _whole(result_id, content.decode())
+        for result_id, content in bulk.read(query, ids, **more):
+            yield result_id, _whole(result_id, content)
 
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
-        if contents.has_ciphertext(content):
-            note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
-        meta: dict[str, Any] = self.decode_result(contents.serialized_in(content))
+        meta: dict[str, Any] = self.decode_result(_serialized_in(content))
         return meta
 
     def _forget(self, task_id: str) -> None:
@@ -265,6 +274,19 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
 def _note_end(task_id: str, *, failed: bool = False) -> None:
     if (collector := collecting.current()) is not None:
         collector.note_end(task_id, failed=failed)
+
+
+def _collected(result_id: str) -> str | None:
+    """A hook of the running task sees its end, as it would with any other backend."""
+    collector = collecting.current()
+    own = None if collector is None else collector.states.get(result_id)
+    return own.content if own and own.expires_s else None
+
+
+def _serialized_in(content: str) -> bytes | str:
+    if contents.has_ciphertext(content):
+        note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
+    return contents.serialized_in(content)
 
 
 def _whole(result_id: str, content: str) -> str:

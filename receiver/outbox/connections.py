@@ -23,6 +23,10 @@ LOCK_S: Final = 10
 ANSWER_S: Final = 2 * LOCK_S
 """The deadline for each answer. MySQL ends a wait for a lock sooner, so that this does not look like an outage."""
 
+IS_READ_ONLY: Final = "{is_read_only}"
+"""A query for `fetch` saves a round trip if it adds a row that begins with NULL under this condition."""
+
+_STALE: Final = "the server is read-only, so its rows may be out of date"
 _IDLE_MOST: Final = 8
 _idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
 """Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
@@ -66,16 +70,21 @@ class OwnConnections(ABC):
         If a new connection is read-only too, that is an outage for a caller that waits for MySQL. Any other gets the
         rows of that server, so that a view can still show results during maintenance.
         """
-        from orbit.mysql.connection.primary import is_on_primary  # most senders never read
+        from orbit.mysql.connection.primary import is_on_primary, read_only_condition  # most senders never read
 
         needs_primary = is_waiting()
 
         def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
-            if (needs_primary or not is_new) and not is_on_primary(connection):
-                raise NoPrimary("the server is read-only, so its rows may be out of date")
+            must_ask, asks_itself = needs_primary or not is_new, IS_READ_ONLY in query
+            if must_ask and not asks_itself and not is_on_primary(connection):
+                raise NoPrimary(_STALE)
+            condition = read_only_condition(connection) if must_ask else "FALSE"
             with connection.cursor() as cursor:
-                cursor.execute(query, values)
-                return list(cursor.fetchall())
+                cursor.execute(query.replace(IS_READ_ONLY, condition), values)
+                rows = list(cursor.fetchall())
+            if asks_itself and any(row[0] is None for row in rows):
+                raise NoPrimary(_STALE)
+            return rows
 
         try:
             return self._run(lambda: self._borrow(read))

@@ -25,16 +25,31 @@ async def primary_behind(connection: Connection) -> str | None:
 
 def is_on_primary(connection: Any) -> bool:
     """Return whether the server of a blocking connection takes writes. Raises the errors of its driver, or Django's."""
+    query = _query(_version_of(connection))
     with connection.cursor() as cursor:
-        if connection not in _versions:
-            cursor.execute(READ_VERSION)
-            (_versions[connection],) = cursor.fetchone()
-        cursor.execute(_query(_versions[connection]))
+        cursor.execute(query)
         is_read_only, _ = cursor.fetchone()
     return not is_read_only
 
 
+def read_only_condition(connection: Any) -> str:
+    """Return SQL that is true if the server of a blocking connection takes no writes. Raises like `is_on_primary`."""
+    return _condition(_version_of(connection))
+
+
+def _version_of(connection: Any) -> str:
+    if connection not in _versions:
+        with connection.cursor() as cursor:
+            cursor.execute(READ_VERSION)
+            (_versions[connection],) = cursor.fetchone()
+    return _versions[connection]
+
+
 def _query(version: str) -> str:
+    return f"SELECT {_condition(version)}, {SERVER_ID}"
+
+
+def _condition(version: str) -> str:
     """Aurora's readers only set innodb_read_only."""
     names = ("read_only",) if is_oceanbase(version) else ("read_only", "super_read_only", "innodb_read_only")
-    return f"SELECT {' OR '.join(f'@@GLOBAL.{name}' for name in names)}, {SERVER_ID}"
+    return " OR ".join(f"@@GLOBAL.{name}" for name in names)

@@ -31,7 +31,7 @@ OF_LIBRARIES = {
     "celery.app.autoretry": "_orig_run",
     "celery.app.task": "__trace__",
     "celery.backends.base": """_call_task_errbacks _delete_group _forget _get_result_meta _get_task_meta_for
-        _restore_group _save_group _store_result""",
+        _restore_group _save_group _store_result _strip_prefix""",
     "celery.beat": "_heap _when",
     "celery.local": "_get_current_object",
     "celery.utils.dispatch.signal": "_live_receivers",

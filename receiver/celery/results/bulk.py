@@ -1,0 +1,85 @@
+"""Read the states of a group's members in batches. Except in `get`, Celery asks a backend for them one by one.
+
+Celery's methods still decide everything. They only say here which states they are about to ask for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
+from functools import cache, cached_property, wraps
+from typing import Any, Final
+
+from celery import states
+from celery.result import AsyncResult, ResultSet
+
+from receiver.celery.sending import alone
+from receiver.outbox.connections import IS_READ_ONLY
+from receiver.records.results import rows as results
+from receiver.records.results.rows import stored_id
+
+_IDS_AT_ONCE: Final = 200
+_AHEAD: Final[ContextVar[_ReadAhead | None]] = ContextVar("receiver_celery_read_ahead", default=None)
+
+
+def read(query: str, ids: Sequence[str], **more: object) -> Iterable[tuple[str, str]]:
+    """Yield the stored ids that a query of `results` finds, with their contents. A batch takes one round trip."""
+    query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
+    for start in range(0, len(ids), _IDS_AT_ONCE):
+        values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK, **more}
+        for result_id, content in alone.fetch(query, values):
+            yield result_id, content.decode()
+
+
+def content_of(result_id: str) -> str | None:
+    """Return the content of a task's row, or None if it has none."""
+    if (ahead := _AHEAD.get()) is not None:
+        ahead.read_from(result_id)
+        if result_id in ahead.contents:
+            return ahead.contents.pop(result_id)
+    return dict(read(results.READ, [result_id])).get(result_id)
+
+
+class _ReadAhead:
+    """What one call of a group's method has read. If that `waits`, only final states stay true for long enough."""
+
+    def __init__(self, group: Any, *, waits: bool) -> None:
+        self._group, self._waits = group, waits
+        self.contents: dict[str, str | None] = {}
+
+    @cached_property
+    def _unread(self) -> dict[str, None]:
+        members = [member for member in self._group.results if isinstance(member, AsyncResult)]
+        return dict.fromkeys(stored_id(member.id) for member in members)
+
+    def read_from(self, result_id: str) -> None:
+        """Read the batch that begins with this member, unless an earlier batch had it."""
+        if result_id not in self._unread:
+            return
+        ids = list(self._unread)
+        batch = ids[ids.index(result_id) :][:_IDS_AT_ONCE]
+        if self._waits:
+            self.contents.update(read(results.READ_READY, batch, states=tuple(states.READY_STATES)))
+        else:
+            self.contents.update(dict.fromkeys(batch) | dict(read(results.READ, batch)))
+        for member_id in batch:
+            del self._unread[member_id]
+
+
+@cache
+def install() -> None:
+    """Wrap the methods that ask for each member's state. With another backend, nobody looks at what they note."""
+    for name in ("ready", "waiting", "successful", "failed", "completed_count", "join"):
+        setattr(ResultSet, name, _reading_ahead(getattr(ResultSet, name), waits=name == "join"))
+
+
+def _reading_ahead(method: Callable[..., object], *, waits: bool) -> Callable[..., object]:
+    @wraps(method)
+    def call(group: Any, /, *args: object, **kwargs: object) -> object:
+        token = _AHEAD.set(_ReadAhead(group, waits=waits))
+        try:
+            return method(group, *args, **kwargs)
+        finally:
+            _AHEAD.reset(token)
+
+    return call
