@@ -25,6 +25,10 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
         yield from _misspelt(f"task {name}", attributes, _OF_TASK)
         if type(attributes.get(ENCRYPTED)) in {str, int}:
             yield Ignored(f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?")
+        if type(text := attributes.get("exactly_once")) is str and text.lower() in {"false", "0", "no", "off"}:
+            yield Ignored(
+                f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
+            )
     for entry in (celery.conf.beat_schedule or {}).values():
         if isinstance(entry, Mapping):  # its name can have secret arguments
             yield from _misspelt(f"periodic task {entry.get('task')}", entry.get("options") or {}, _OF_CALL)

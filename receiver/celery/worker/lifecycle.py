@@ -264,6 +264,9 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
             yield name, "use the dashboard and metrics"
     if not forks and ("gevent" in pool or "eventlet" in pool):
         yield "worker_pool", "tasks run in threads instead"
+    elif not any(f"celery.concurrency.{name}" in pool for name in ("prefork", "solo", "thread", "gevent", "eventlet")):
+        instead = "child processes" if forks else "threads"
+        yield "worker_pool", f"remove the custom pool; tasks run in {instead} instead, and async ones are awaited"
     timed = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
     if not forks and (timed or conf.task_time_limit or conf.task_soft_time_limit):
         yield "time limits", "they need the prefork pool, or --processes"

@@ -69,6 +69,7 @@ class Base(Task):
     [
         ({"encrypt": True}, {}, ["encrypted"]),
         ({"encrypted": "yes"}, {}, ["encrypted=True"]),
+        ({"exactly_once": "false"}, {}, ["exactly_once=False"]),
         ({"base": Base}, {}, ["exactly_once"]),
         ({"transactionnal": False}, {}, ["transactional"]),
         ({}, {"receiver_encrypt_all": True}, ["RECEIVER_ENCRYPT_ALL"]),
