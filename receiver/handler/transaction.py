@@ -127,6 +127,19 @@ def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
     return transaction._call  # noqa: SLF001 - hidden from users only
 
 
+def run_statement(
+    connection: Connection, statement: str | Executable, parameters: Parameters
+) -> CursorResult[Any] | None:
+    """Run what `execute` or `fetch` was given. Return None if there is no row of parameters to run it with."""
+    rows = [parameters] if isinstance(parameters, Mapping) else parameters
+    parameters = [{name: bound(statement, name, value) for name, value in row.items()} for row in rows]
+    clause: Any = text_clause(statement) if isinstance(statement, str) else statement
+    if not parameters and any(one.required for one in clause.compile(connection).binds.values()):
+        return None  # for an empty list, SQLAlchemy would insert one row of defaults
+    result: CursorResult[Any] = connection.execute(clause, parameters or None)
+    return result
+
+
 def young_collections() -> int:
     """Return how often the garbage collector has moved objects into its oldest generation."""
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
@@ -205,18 +218,12 @@ class CallScope:
         return [tuple(row) for row in result] if result is not None and result.returns_rows else []
 
     def _run(self, statement: str | Executable, parameters: Parameters) -> CursorResult[Any] | None:
-        rows = [parameters] if isinstance(parameters, Mapping) else parameters
-        parameters = [{name: bound(statement, name, value) for name, value in row.items()} for row in rows]
-        clause: Any = text_clause(statement) if isinstance(statement, str) else statement
-        if not parameters and any(one.required for one in clause.compile(self._connection).binds.values()):
-            return None  # for an empty list, SQLAlchemy would insert one row of defaults
         try:
-            result: CursorResult[Any] = self._connection.execute(clause, parameters or None)
+            return run_statement(self._connection, statement, parameters)
         except DBAPIError as error:
             if not self._connection.in_nested_transaction():
                 self.dbapi.fail(error)
             raise
-        return result
 
     @property
     def must_flush(self) -> bool:

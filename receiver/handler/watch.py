@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 
 _OUTSIDE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."
-    " A task with exactly_once must write and send in the thread that runs it"
+    " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
+    " that option with @once(session=...)"
 )
 
 

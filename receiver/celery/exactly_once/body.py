@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from celery import group, states
 from celery.app import trace
@@ -29,8 +29,9 @@ from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.celery.sending.writing import holding_successors
-from receiver.celery.tracer import errbacks
+from receiver.celery.tracer import awaiting, errbacks
 from receiver.celery.tracer.run import COMMITTED, Run
+from receiver.handler.guard import NotAllowed
 from receiver.handler.router import NoRoute
 from receiver.inbox.attempts import Retrying, attempt_of
 
@@ -41,6 +42,11 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import SyncTransaction
+
+_IS_ASYNC: Final = (
+    "a task of Celery with exactly_once cannot be async, because its transaction blocks: replace the option with"
+    " @once(session=...), or use a plain def"
+)
 
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
@@ -95,6 +101,8 @@ class _BodyRun(Run):
         `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`. While an end is
         collected, the state and the next steps become a part of it.
         """
+        from receiver.celery.exactly_once import pending  # a process that only defines tasks needs no SQLAlchemy
+
         task = self._task
         self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
         function = partial(_map, task, partial(called, **more)) if task.name in MAPS else partial(task, **more)
@@ -103,6 +111,8 @@ class _BodyRun(Run):
             try:
                 task.before_start(*self._arguments[:3])
                 value = function(*errbacks.arguments_for(task, self._context, args), **kwargs)
+                _refuse_coroutines(value if task.name in MAPS else [value])
+                sessions.note_return()
                 if collecting.current() is not None:
                     self._continue_with(value)
             except Exception as error:  # noqa: BLE001 - raised below
@@ -114,7 +124,7 @@ class _BodyRun(Run):
 
         began = time.monotonic()
         # An exception drops the successors, and so the message of a retry.
-        with self._passing_on(), holding_successors(self._context):
+        with self._passing_on(), holding_successors(self._context), pending.watching() as sessions:
             try:
                 self._trace(body, eager=True)
             except _Ended as ended:
@@ -123,6 +133,9 @@ class _BodyRun(Run):
                 return None
             if error is not None:
                 raise error
+            # Without a hook, Celery would drop the changes too, so the task may have meant that.
+            if sessions.unwritten and quiet.has_listeners(task):
+                raise NotAllowed(pending.ADVICE)
         if is_quiet:
             quiet.log_after_commit(self._request, value, time.monotonic() - began)
             return None
@@ -160,6 +173,13 @@ class _BodyRun(Run):
         serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
         is_stored = self._stores or bool(context.get("chord"))
         return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
+
+
+def _refuse_coroutines(returned: Any) -> None:
+    if coroutines := [value for value in returned if awaiting.is_unstarted(value)]:
+        for coroutine in coroutines:
+            coroutine.close()
+        raise NotAllowed(_IS_ASYNC)
 
 
 def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:

@@ -39,7 +39,7 @@ def prepare(task: Any) -> None:
     if task in _prepared:
         return
     _prepared.add(task)
-    name = "_orig_run" if hasattr(task, "_orig_run") else "run"  # `autoretry_for` has moved the function
+    name = name_of_function(task)
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
@@ -52,6 +52,11 @@ def prepare(task: Any) -> None:
         cls.__call__ = _awaiting_call(cls.__call__)
     # Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several.
     task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _ident
+
+
+def name_of_function(task: Any) -> str:
+    """Return the attribute that has a task's own function, which `autoretry_for` moves."""
+    return "_orig_run" if hasattr(task, "_orig_run") else "run"
 
 
 def is_unstarted(value: object) -> bool:

@@ -1,7 +1,9 @@
 """A Celery app, with Django's settings or without, whose tasks keep using the database."""
 
+import asyncio
 import os
 import time
+from functools import cache
 
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
@@ -10,6 +12,7 @@ app = Celery(
     "looping",
     broker_transport="receiver.celery:Transport",
     result_backend=os.environ.get("LOOPING_BACKEND", "receiver.celery:Backend"),
+    worker_pool=os.environ.get("LOOPING_POOL", "prefork"),
 )
 
 
@@ -37,3 +40,23 @@ def loop(self, what):
         call()  # as a task does that saves its progress
         raise
     return "overrun"
+
+
+@cache
+def async_engine():
+    from sqlalchemy.ext.asyncio import create_async_engine
+
+    url = os.environ["ORBIT_RECEIVER_DSN"].replace("mysql:", "mysql+aiomysql:", 1).partition("?")[0]
+    return create_async_engine(url, pool_size=1, max_overflow=0)
+
+
+@app.task(name="looping.query", bind=True, shared=False)
+async def query(self, seconds, blocks=False):
+    """Return the id of the pool's only connection, and how many coroutines the loop has."""
+    own_id = self.request.id
+    if blocks:
+        time.sleep(seconds)
+    async with async_engine().connect() as connection:
+        result = await connection.exec_driver_sql("SELECT CONNECTION_ID(), SLEEP(%s)", (seconds,))
+    assert self.request.id == own_id is not None
+    return result.scalar(), len(asyncio.all_tasks())

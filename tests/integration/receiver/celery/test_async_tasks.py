@@ -7,6 +7,7 @@ import pytest
 from celery import Task, current_task, group
 from pydantic import BaseModel
 
+from receiver.handler.guard import NotAllowed
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
@@ -99,3 +100,12 @@ async def test_a_coroutine_that_a_base_class_only_looks_at_is_a_failure_for_an_a
     await site.ended(site.task(double, base=UsesIt, ignore_result=True).s(1).on_error(site.task(errback).s()))
     (message,) = site.calls
     assert "async def __call__" in message
+
+
+async def test_an_eager_call_awaits_it_also_in_a_running_loop(make_site):
+    assert make_site(task_always_eager=True).task(double).delay(2).get() == 4
+
+
+async def test_exactly_once_advises_once(site):
+    with pytest.raises(NotAllowed, match=r"cannot be async.*once\(session="):
+        await site.ended(site.task(double, exactly_once=True).s(1))

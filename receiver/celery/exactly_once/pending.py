@@ -1,0 +1,69 @@
+"""Notice the changes that a body leaves in the application's own session, for a hook to commit.
+
+In Celery, `after_return` runs in the task's thread. Here it runs in a later task, and finds another session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+from weakref import WeakSet
+
+from sqlalchemy import event
+from sqlalchemy.orm import Session
+
+from receiver.handler.current import CURRENT
+
+ADVICE: Final = (
+    "the task has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run"
+    " in a later task: replace the option with @once(session=...), write through tx.session, or roll the changes back"
+)
+
+_WATCH: Final[ContextVar[Sessions | None]] = ContextVar("receiver_celery_sessions", default=None)
+
+
+class Sessions:
+    """The sessions that a body has `used`, and those whose changes were `unwritten` when it returned, and still are."""
+
+    def __init__(self) -> None:
+        self.used: WeakSet[Session] = WeakSet()
+        self.unwritten: set[Session] = set()
+
+    def note_return(self) -> None:
+        """Look now, because a receiver of `task_postrun` can discard the changes when it gets no state."""
+        call = CURRENT.get()
+        self.unwritten = {
+            session
+            for session in self.used
+            if _has_changes(session) and not (call is not None and getattr(session, "dbapi", None) is call.dbapi)
+        }  # the receiver itself flushes `tx.session`
+
+
+@contextmanager
+def watching() -> Iterator[Sessions]:
+    """Follow the sessions that this block uses."""
+    token = _WATCH.set(sessions := Sessions())
+    try:
+        yield sessions
+    finally:
+        _WATCH.reset(token)
+
+
+def _has_changes(session: Session) -> bool:
+    """An object is also `dirty` if an attribute was set to the value that it had."""
+    return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
+
+
+@event.listens_for(Session, "after_transaction_create")
+@event.listens_for(Session, "after_attach")
+def _on_use(session: Session, _: object) -> None:
+    if (sessions := _WATCH.get()) is not None:
+        sessions.used.add(session)
+
+
+@event.listens_for(Session, "after_flush")
+def _on_flush(session: Session, _: object) -> None:
+    if (sessions := _WATCH.get()) is not None:
+        sessions.unwritten.discard(session)

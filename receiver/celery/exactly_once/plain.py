@@ -1,0 +1,101 @@
+"""The `tx` of an eager call: an ordinary transaction in the caller's thread, without an inbox or a guard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from sqlalchemy import Connection, NullPool, create_engine
+from sqlalchemy.orm import Session
+
+from orbit.runtime.settings import SettingsError
+from receiver.celery.sending.alone import own_connections
+from receiver.django.installed import alias, is_configured
+from receiver.handler.current import CURRENT
+from receiver.handler.transaction import run_statement
+
+if TYPE_CHECKING:
+    from sqlalchemy import Engine, Executable
+
+    from receiver.handler.transaction import Parameters, SyncTransaction
+
+_NONE: Final[Mapping[str, Any]] = {}
+_OPEN: Final[ContextVar[PlainTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
+
+
+class PlainTransaction:
+    """Has the members of `SyncTransaction`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.session = _Session(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
+
+    def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
+        """See `Transaction.execute`."""
+        result = run_statement(self.connection, statement, parameters)
+        return 0 if result is None else result.rowcount
+
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
+        """See `Transaction.fetch`."""
+        result = run_statement(self.connection, statement, parameters)
+        return [tuple(row) for row in result] if result is not None and result.returns_rows else []
+
+
+class _Session(Session):
+    def begin(self, nested: bool = False) -> Any:
+        """As in a worker, set a savepoint at once, so that it also covers `execute`."""
+        savepoint = super().begin(nested=True)
+        self.connection()
+        return savepoint
+
+
+@contextmanager
+def transaction() -> Iterator[PlainTransaction | SyncTransaction | None]:
+    """Commit unless the block raises. Yield None in tests that have no MySQL."""
+    call = CURRENT.get()
+    if outer := _OPEN.get() or (call.sync_transaction if call else None):
+        with outer.session.begin_nested():  # another connection would wait for the caller's locks
+            yield outer
+        return
+    with ExitStack() as stack:
+        if (engine := _engine_of_django(stack) if is_configured() else _own_engine()) is None:
+            yield None
+            return
+        tx = PlainTransaction(stack.enter_context(engine.begin()))
+        stack.callback(_OPEN.reset, _OPEN.set(tx))
+        with closing(tx.session):
+            yield tx
+            tx.session.commit()
+
+
+def _own_engine() -> Engine | None:
+    try:
+        connect = own_connections()._connect  # noqa: SLF001 - a connection that never joins the pool
+    except SettingsError:
+        return None
+    return create_engine("mysql+pymysql://", creator=connect, poolclass=NullPool, isolation_level="READ COMMITTED")
+
+
+def _engine_of_django(stack: ExitStack) -> Engine | None:
+    """Use Django's connection, so that `tx` sees the rows of a TestCase, and rolls back with it."""
+    from django.db import connections
+    from django.db.transaction import atomic
+
+    connection: Any = connections[alias()]
+    if connection.vendor != "mysql":
+        return None
+    stack.enter_context(atomic(alias()))
+    borrowed = _Borrowed(connection.connection)
+    return create_engine("mysql+mysqldb://", module=connection.Database, creator=lambda: borrowed, poolclass=NullPool)
+
+
+class _Borrowed:
+    """A driver's connection whose transaction is Django's to end."""
+
+    def __init__(self, connection: object) -> None:
+        self._connection = connection
+
+    def __getattr__(self, name: str) -> object:
+        return (lambda: None) if name in {"commit", "rollback", "close"} else getattr(self._connection, name)

@@ -1,0 +1,63 @@
+"""What an `exactly_once` body writes through: the application's own session, or the `tx` of an eager call."""
+
+from asyncio import to_thread
+
+import pytest
+from celery import Task
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+
+from receiver.handler.guard import NotAllowed
+from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.library import engine_of
+
+# ruff: noqa: F811 - fixtures
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Note(Base):
+    __tablename__ = "notes"
+    number: Mapped[int] = mapped_column(primary_key=True)
+    said: Mapped[str]
+
+
+async def test_only_changes_that_wait_for_a_hook_fail_a_body(site):
+    session = scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
+
+    class Committing(Task):
+        def after_return(self, *_):
+            session.commit()
+            session.remove()
+
+    def discards(tx=None):
+        session.add(Note(said="discarded"))
+        session.rollback()
+        tx.session.add(Note(said="kept"))
+
+    def leaves():
+        session.add(Note(said="lost"))
+
+    await site.value(site.task(discards, exactly_once=True, base=Committing).s())
+    await site.value(site.task(leaves, exactly_once=True).s())
+    with pytest.raises(NotAllowed, match=r"once\(session="):
+        await site.ended(site.task(leaves, exactly_once=True, base=Committing).s())
+    assert await site.shop.notes() == [(None, "kept")]
+
+
+async def test_an_eager_body_gets_a_transaction(make_site):
+    site = make_site(task_always_eager=True)
+
+    def write(said, tx=None):
+        tx.execute("INSERT INTO notes (said) VALUES (:said)", {"said": said})
+        tx.session.add(Note(said=said))
+        if said == "bad":
+            raise KeyError
+        assert task.delay("bad").failed()
+        return tx.fetch("SELECT 1")
+
+    task = site.task(write, exactly_once=True)
+    assert type((await to_thread(task.delay, "bad")).result) is KeyError
+    assert (await to_thread(task.map(["good"]).delay)).get() == [[(1,)]]
+    assert await site.shop.notes() == [(None, "good")] * 2
