@@ -12,6 +12,8 @@ import pymysql
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.greenlets import separate_loops
 from receiver.config.names import DSN_VARIABLE
 from receiver.outbox.activity import note_write
 from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
@@ -39,7 +41,7 @@ class DSNConnections(OwnConnections):
 
     def _connect(self) -> Any:
         dsn = DSN.parse(self.database, source=DSN_VARIABLE)
-        return connect(dsn, autocommit=True, row_lock_s=LOCK_S, metadata_lock_s=LOCK_S, answer_s=ANSWER_S)
+        return _open(dsn, autocommit=True, lock_s=LOCK_S, answer_s=ANSWER_S)
 
     def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
         with connection.cursor() as cursor:
@@ -49,10 +51,17 @@ class DSNConnections(OwnConnections):
                 cursor.execute(insert_for(row), row)
 
 
+def _open(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Any:
+    # Connecting runs an event loop, which other greenlets must not see. It is brief, so it may also block them.
+    with suppress(InvalidConfiguration):
+        separate_loops()
+    return connect(dsn, autocommit=autocommit, row_lock_s=lock_s, metadata_lock_s=lock_s, answer_s=answer_s)
+
+
 @contextmanager
 def single_connection(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Iterator[Any]:
     """Connect for one block, which has its own deadlines or must not be repeated. Raises the driver's errors."""
-    connection = connect(dsn, autocommit=autocommit, row_lock_s=lock_s, metadata_lock_s=lock_s, answer_s=answer_s)
+    connection = _open(dsn, autocommit=autocommit, lock_s=lock_s, answer_s=answer_s)
     try:
         yield connection
     finally:
