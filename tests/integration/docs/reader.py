@@ -39,7 +39,9 @@ class Reader:
             self.exports.append(command)
         elif command.startswith("orbit dev"):
             self.serve(command, "Orbit is running")
-        elif "receiver work" in command:
+        elif command.startswith(("uvicorn", "gunicorn")):
+            self.serve(command, "http://127.0.0.1")
+        elif re.search(r"receiver (-A \S+ )?work", command):
             self.serve(command, "working")
         elif command.endswith("orbit task list"):
             wait_until(lambda: "NEEDS_REVIEW" in self.run(command), "the task in the list", deadline_s=START_S)

@@ -25,6 +25,7 @@ from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 from tests.support.processes.sandbox_runs import line, rest
 from tests.support.processes.waiting import wait_until
+from tests.support.wheel import build_wheel
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
@@ -133,16 +134,7 @@ def not_installed(wheel: Wheel, extra: str) -> Collection[str]:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Wheel:
-    folder = tmp_path_factory.mktemp("wheel")
-    subprocess.run(
-        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)],
-        cwd=ROOT,
-        check=True,
-        capture_output=True,
-        timeout=60,
-    )
-    (built,) = folder.glob("*.whl")
-    return Wheel(built)
+    return Wheel(build_wheel(tmp_path_factory.mktemp("wheel")))
 
 
 def test_it_holds_every_file_of_both_packages_and_nothing_else(wheel: Wheel) -> None:

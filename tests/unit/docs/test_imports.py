@@ -19,6 +19,7 @@ PUBLIC = {
     "orbit.sdk.sync",
     "orbit.sdk.testing",
     "receiver",
+    "receiver.celery",
     "receiver.dashboard",
     "receiver.django",
     "receiver.testing",
