@@ -19,6 +19,7 @@ PUBLIC = (
     "receiver",
     "receiver.outbox",
     "receiver.celery",
+    "receiver.dashboard",
     "receiver.django",
     "receiver.django.outbox",
     "receiver.django.tasks",
