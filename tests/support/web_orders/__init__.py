@@ -1,0 +1,1 @@
+"""A shop that takes orders with FastAPI or Flask, and ships them with a Celery task."""
