@@ -112,7 +112,8 @@ class _BodyRun(Run):
                 task.before_start(*self._arguments[:3])
                 value = function(*errbacks.arguments_for(task, self._context, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAPS else [value])
-                sessions.note_return()
+                if quiet.has_listeners(task):  # otherwise Celery would drop the changes too, which the task may mean
+                    sessions.note_return()
                 if collecting.current() is not None:
                     self._continue_with(value)
             except Exception as error:  # noqa: BLE001 - raised below
@@ -133,8 +134,7 @@ class _BodyRun(Run):
                 return None
             if error is not None:
                 raise error
-            # Without a hook, Celery would drop the changes too, so the task may have meant that.
-            if sessions.unwritten and quiet.has_listeners(task):
+            if sessions.unwritten:
                 raise NotAllowed(pending.ADVICE)
         if is_quiet:
             quiet.log_after_commit(self._request, value, time.monotonic() - began)

@@ -5,6 +5,7 @@ In Celery, `after_return` runs in the task's thread. Here it runs in a later tas
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -33,8 +34,13 @@ class Sessions:
 
     def note_return(self) -> None:
         """Look now, because a receiver of `task_postrun` can discard the changes when it gets no state."""
+        if self._with_changes():
+            gc.collect()  # no hook could commit a session that the body has dropped, but that is a reference cycle
+            self.unwritten = self._with_changes()
+
+    def _with_changes(self) -> set[Session]:
         call = CURRENT.get()
-        self.unwritten = {
+        return {
             session
             for session in self.used
             if _has_changes(session) and not (call is not None and getattr(session, "dbapi", None) is call.dbapi)

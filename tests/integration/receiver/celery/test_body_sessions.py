@@ -35,6 +35,7 @@ async def test_only_changes_that_wait_for_a_hook_fail_a_body(site):
         session.add(Note(said="discarded"))
         session.rollback()
         tx.session.add(Note(said="kept"))
+        session.session_factory().add(Note(said="out of any hook's reach"))
 
     def leaves():
         session.add(Note(said="lost"))
