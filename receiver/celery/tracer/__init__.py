@@ -2,7 +2,6 @@
 
 run        gives a message to both; the base of each kind of run
 awaiting   awaits an async task
-callers    tells whether anybody else would await it
 loops      the event loop on which it runs
 errbacks   sends an errback as a task if Celery would call it inline, where it could run twice
 receipts   what `once` must know about the running task

@@ -1,12 +1,13 @@
 """Await an `async def` task, whose coroutine Celery would take for its value.
 
-That happens right around the function, so that `autoretry_for`, `pydantic` and a base class see its real outcome.
-Whoever else calls the task still gets the coroutine.
+Only Celery's own call is awaited, and any other caller gets the coroutine. That happens right around the function, so
+that `autoretry_for` and `pydantic` see its real outcome. A custom `__call__` gets the coroutine, and must run it.
 """
 
 from __future__ import annotations
 
 import inspect
+import traceback
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
@@ -16,22 +17,27 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from celery._state import _task_stack
-from celery.app.trace import task_has_custom
 from celery.utils.threads import get_ident
 
 from orbit.sdk.usercode.functions import was_awaited
-from receiver.celery.tracer.callers import read_source, returns_to_celery
+from receiver.celery.messages.conversion import is_exactly_once
 
-_NOT_AWAITED: Final = (
-    "the async task {} has not run, because `__call__` of its base class uses the coroutine without awaiting it;"
-    " write `return self.run(*args, **kwargs)` there, or make it `async def __call__` and await the call"
-)
+_NOT_AWAITED: Final = """\
+the async task {} has not run, because `__call__` of its base class returns the coroutine without awaiting it. Give the
+task a base class with an `async def __call__`, or move the work of `__call__` into the task. For Flask, that is:
+
+    @shared_task(base=celery.Task)
+    async def my_task():
+        with flask_app.app_context():
+            ..."""
+
+_INLINE_CALLERS: Final = ("celery.app.builtins", "celery.backends.base")
+"""These modules call a map's item and an errback, which have no request of their own."""
+_WRAPPERS: Final = ("celery.", "sentry_sdk.", __name__)
 
 _CALLER: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
 """Celery's id of the thread that waits for the running coroutine. The list is empty once that has ended."""
 _prepared: Final[WeakSet[Any]] = WeakSet()
-_handed_out: Final[WeakSet[Any]] = WeakSet()
-"""The coroutines that were left to their callers."""
 
 
 def prepare(task: Any) -> None:
@@ -43,13 +49,12 @@ def prepare(task: Any) -> None:
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
-    if (cell := _cell_of_pydantic(function)) is not None:
-        cell.cell_contents = _awaiting(cell.cell_contents)
-    else:
-        setattr(task, name, _awaiting(function))
-    if task_has_custom(task, "__call__"):
-        read_source(cls)
+    if not cls.__call__.__module__.startswith("celery."):  # `task_has_custom` also counts a worker's own patch
         cls.__call__ = _awaiting_call(cls.__call__)
+    elif (cell := _cell_of_pydantic(function)) is not None:
+        cell.cell_contents = _awaiting(task, cell.cell_contents)
+    else:
+        setattr(task, name, _awaiting(task, function))
     # Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several.
     task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _ident
 
@@ -85,32 +90,44 @@ def _cell_of_pydantic(function: Any) -> CellType | None:
     return cells.get("task_fun")
 
 
-class _Awaiting(partial[object]):
-    """A partial, because `iscoroutinefunction` looks through one, and a base class may ask that about `run`."""
+def _claim_call(task: Any) -> bool:
+    """Return whether the call that begins now is Celery's own. For a message or an eager call, that is the first."""
+    request = task.request
+    if not (request.called_directly or request.get("receiver_was_called")):
+        request.receiver_was_called = True
+        return request.is_eager or not is_exactly_once(task)  # the receiver refuses the coroutine of a body
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        module = frame.f_globals.get("__name__", "")
+        if module in _INLINE_CALLERS:
+            return True
+        if not module.startswith(_WRAPPERS):
+            break
+    return False
 
-    def __call__(self, /, *args: object, **kwargs: object) -> object:
-        value = super().__call__(*args, **kwargs)
-        if is_unstarted(value):
-            if returns_to_celery(inspect.currentframe()):
-                return _await(value)
-            _handed_out.add(value)
-        return value
 
+def _awaiting(task: Any, function: Callable[..., object]) -> Callable[..., object]:
+    class Awaiting(partial[object]):
+        """A partial, because `iscoroutinefunction` looks through one, and a caller may ask that about `run`."""
 
-def _awaiting(function: Callable[..., object]) -> Callable[..., object]:
-    return update_wrapper(_Awaiting(function), function)
+        def __call__(self, /, *args: object, **kwargs: object) -> object:
+            is_from_celery = _claim_call(task)
+            value = function(*args, **kwargs)
+            return _await(value) if is_from_celery and is_unstarted(value) else value
+
+    return update_wrapper(Awaiting(function), function)
 
 
 def _awaiting_call(original: Callable[..., Any]) -> Callable[..., object]:
     @wraps(original)
     def call(task: Any, /, *args: object, **kwargs: object) -> object:
+        is_from_celery = _claim_call(task)
         value = original(task, *args, **kwargs)
-        if not (is_unstarted(value) and returns_to_celery(inspect.currentframe())):
+        if not (is_from_celery and is_unstarted(value)):
             return value
-        if value in _handed_out:  # now, it would run after the COMMIT or outside of the lock that `__call__` may have
-            value.close()
-            raise TypeError(_NOT_AWAITED.format(task.name))
-        return _await(value)
+        if _may_be_async(original, set()):
+            return _await(value)
+        value.close()  # now, it would run after the COMMIT or outside of the lock that `__call__` may have
+        raise TypeError(_NOT_AWAITED.format(task.name))
 
     return call
 

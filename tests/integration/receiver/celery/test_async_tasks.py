@@ -5,8 +5,11 @@ import inspect
 
 import pytest
 from celery import Task, current_task, group
+from flask import Flask, current_app
 from pydantic import BaseModel
+from sentry_sdk.integrations.celery import _wrap_task_call
 
+from receiver.celery.tracer import awaiting
 from receiver.handler.guard import NotAllowed
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 
@@ -22,16 +25,8 @@ async def double(number):
     return 2 * number
 
 
-async def test_an_async_task_is_awaited_inside_its_options_and_its_base_class(site):
+async def test_an_async_task_is_awaited_inside_its_options(site):
     seen, loops = [], set()
-
-    class InContext(Task):
-        def __call__(self, *args, **kwargs):
-            seen.append("open")
-            try:
-                return super().__call__(*args, **kwargs)
-            finally:
-                seen.append("close")
 
     async def work(self, order: Order) -> Order:
         loops.add(asyncio.get_running_loop())
@@ -41,9 +36,9 @@ async def test_an_async_task_is_awaited_inside_its_options_and_its_base_class(si
         site.echo.delay("sent")
         return Order(number=order.number + 1)
 
-    task = site.task(work, bind=True, base=InContext, pydantic=True, autoretry_for=[KeyError], default_retry_delay=0)
+    task = site.task(work, bind=True, pydantic=True, autoretry_for=[KeyError], default_retry_delay=0)
     assert await site.value(task.s({"number": 1})) == {"number": 2}
-    assert seen == ["open", 0, "close", "open", 1, "close"]
+    assert seen == [0, 1]
     assert (len(loops), site.calls) == (1, ["sent"])
 
 
@@ -56,20 +51,6 @@ class RunsIt(Task):
 class AwaitsIt(Task):
     async def __call__(self, *args):
         return await self.run(*args)
-
-
-class KeepsIt(Task):
-    def __call__(self, *args):
-        value = self.run(*args)
-        self.was_called = True
-        return value
-
-
-class UsesIt(Task):
-    def __call__(self, *args):
-        value = self.run(*args)
-        self.last = repr(value)
-        return value
 
 
 @pytest.mark.long
@@ -85,21 +66,50 @@ async def test_each_way_to_call_an_async_task_runs_it(site):
     async def applies(number):
         return task.apply([number]).result
 
+    async def recurses(self, number):
+        return 2 + await self(number - 1) if number else 0
+
+    # Sentry wraps a task when its tracer is built, and so around our wrapper.
+    awaiting.prepare(task)
+    task.__class__.__call__ = _wrap_task_call(task, task.__class__.__call__)
+
     functions = [decorated(double), awaits, applies, lambda number: asyncio.run(task(number))]
-    tasks = [*map(site.task, functions), *(site.task(double, base=base) for base in (RunsIt, AwaitsIt, KeepsIt))]
-    assert await site.value(group(task.s(1) for task in tasks)) == [2] * 7
+    tasks = [*map(site.task, functions), *(site.task(double, base=base) for base in (RunsIt, AwaitsIt))]
+    tasks += [task, site.task(recurses, bind=True)]
+    assert await site.value(group(task.s(1) for task in tasks)) == [2] * 8
     assert await site.value(task.map([1, 2])) == [2, 4]
     assert await site.value(task.chunks([(1,), (2,)], 1)) == [[2], [4]]
 
 
 @pytest.mark.long
-async def test_a_coroutine_that_a_base_class_only_looks_at_is_a_failure_for_an_async_errback(site):
+async def test_the_base_class_of_flask_fails_with_advice_that_works(site):
+    flask_app = Flask("shop")
+
+    class FlaskTask(Task):
+        def __call__(self, *args, **kwargs):
+            with flask_app.app_context():
+                return self.run(*args, **kwargs)
+
+    class AsyncFlaskTask(Task):
+        async def __call__(self, *args, **kwargs):
+            with flask_app.app_context():
+                return await self.run(*args, **kwargs)
+
+    async def name():
+        return current_app.name
+
+    async def opens_context():
+        with flask_app.app_context():
+            return await name()
+
     async def errback(request, error, traceback):
         site.calls.append(str(error))
 
-    await site.ended(site.task(double, base=UsesIt, ignore_result=True).s(1).on_error(site.task(errback).s()))
+    advised = [site.task(opens_context, base=Task), site.task(name, base=AsyncFlaskTask)]
+    await site.ended(site.task(name, base=FlaskTask, ignore_result=True).s().on_error(site.task(errback).s()))
     (message,) = site.calls
     assert "async def __call__" in message
+    assert await site.value(group(task.s() for task in advised)) == ["shop"] * 2
 
 
 async def test_an_eager_call_awaits_it_also_in_a_running_loop(make_site):
