@@ -6,6 +6,7 @@
 request, keys         the row of a task, and its key if it is submitted without one
 after                 the row of a task that waits for others
 statement             the guards around the INSERT for SQLAlchemy
+autocommit            whether a connection of SQLAlchemy commits each statement
 connections, alone    blocking connections of our own: their pool, and those that use a DSN
 outages               when a running task waits for MySQL to take what it sends
 tenants               which outbox gets a task after its connection has changed to another database

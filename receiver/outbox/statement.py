@@ -19,6 +19,7 @@ from receiver.handler.current import BEFORE_TASK, CURRENT
 from receiver.handler.guard import NotAllowed
 from receiver.outbox import after
 from receiver.outbox.activity import note_write
+from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.request import row_of
 from receiver.records.outbox.core import TaskInsert, core_insert, with_colons
 from receiver.records.outbox.inserts import outbox_advice, query_for_keys
@@ -150,9 +151,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
     With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
     """
     if isinstance(context.invoked_statement, TaskInsert | _Before):
-        driver = context.root_connection.connection.driver_connection
-        commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
-        if not commits:
+        if not has_autocommit(context.root_connection):
             return
         # Not every driver knows of an explicit BEGIN, but only in a transaction does a savepoint outlast its statement.
         try:

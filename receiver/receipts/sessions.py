@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError, UnboundExecutionError
 from sqlalchemy.util import await_only
 
 from receiver.outbox import outages
+from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualified
 from receiver.receipts import guarded, held, unfinished
 from receiver.receipts.binding import Binding, current_binding
@@ -123,7 +124,7 @@ class SessionTransaction:
                 self._session.rollback()
         self._connection = self._bind.engine.connect()
         self._connection.begin()
-        self._had_autocommit = unfinished.has_autocommit(self._connection)
+        self._had_autocommit = has_autocommit(self._connection)
         if self._had_autocommit:
             self._connection.exec_driver_sql("SET autocommit = 0")
 

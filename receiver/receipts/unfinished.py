@@ -10,8 +10,10 @@ import re
 from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Engine, event
 from sqlalchemy.orm import Session, SessionTransactionOrigin
+
+from receiver.outbox.autocommit import has_autocommit
 
 WRITE: Final = re.compile(
     r"(?>\s+|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
@@ -36,12 +38,6 @@ def has_work(session: Session, engine: Engine) -> bool:
         return False
     is_streaming = getattr(_STREAMS.get(root), "connection", None) is not None  # a closed cursor has none
     return is_streaming or (root in WRITERS and not has_autocommit(connection))
-
-
-def has_autocommit(connection: Connection) -> bool:
-    """Ask the driver, because SQLAlchemy does not know of `connect_args`."""
-    driver: Any = connection.connection.driver_connection
-    return bool(driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False))
 
 
 @event.listens_for(Engine, "do_execute")

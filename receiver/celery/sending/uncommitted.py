@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import logging
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import Pool
+
+from receiver.outbox.autocommit import has_autocommit
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,8 +86,7 @@ _BY_CONNECTION: Final[WeakKeyDictionary[Connection, _Uncommitted]] = WeakKeyDict
 
 def watch(joined: Session | Connection, connection: Connection, task: SentTask) -> None:
     """Note that a task was just written on `connection`, which is `joined` or belongs to it."""
-    driver: Any = connection.connection.driver_connection
-    if driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False):
+    if has_autocommit(connection):
         return  # the application sends its own BEGIN and COMMIT, of which SQLAlchemy knows nothing
     if connection not in _BY_CONNECTION:
         _BY_CONNECTION[connection] = _Uncommitted(connection)
