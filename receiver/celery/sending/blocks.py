@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from threading import get_ident
 from typing import Any, Final
 
+from receiver.receipts.held import is_holding
+
 
 @dataclass(slots=True)
 class Outcome:
@@ -23,6 +25,7 @@ class Block:
     find_session: Callable[[], Any] | None
     """Returns the session or connection of the caller. It is None once the block has ended."""
     outer: Block | None
+    is_inside_once: bool = field(default_factory=is_holding)
     has_sent: bool = False
     has_committed: bool = False
     outcome: Outcome = field(default_factory=Outcome)
@@ -50,8 +53,8 @@ INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block",
 
 
 def current() -> Block | None:
-    """Return the innermost block that has not ended."""
+    """Return the innermost block that has not ended. `once(session=...)` hides the blocks around it."""
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in == get_ident()):
         block = block.outer
-    return block
+    return block if block is not None and (block.is_inside_once or not is_holding()) else None

@@ -21,6 +21,7 @@ from receiver.django.installed import django_settings, is_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.origin import ORIGIN
 from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_of
+from receiver.receipts.held import hold, is_holding
 from receiver.records.outbox.inserts import Write
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | Non
 
 
 def _has_transaction() -> bool:
-    if blocks.current() is not None or CURRENT.get() is not None:
+    if blocks.current() is not None or is_holding() or CURRENT.get() is not None:
         return True
     if not is_configured():
         return False
@@ -169,6 +170,11 @@ def write_row(
         block.has_sent = True
         deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
         return
+    if joins and is_holding():
+        from receiver.celery.sending import sessions
+
+        if hold(lambda connection: sessions.write(connection, row, before)):
+            return
     call = CURRENT.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks

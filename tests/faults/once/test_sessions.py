@@ -7,10 +7,13 @@ from contextlib import suppress
 import pytest
 
 from receiver import once
+from tests.support.database.admin import sql
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
-from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, MySQLProxy, ReplaceCommitOk
+from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, HoldCommit, MySQLProxy, ReplaceCommitOk
 
 LONG = pytest.mark.long
+INSERTING = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'INSERT INTO %receiver_receipts%'"
 
 
 @pytest.fixture
@@ -40,6 +43,20 @@ async def test_an_unconfirmed_commit_writes_its_rows_once(shop, proxy, kind, fau
 async def test_a_commit_that_times_out_writes_its_rows_once(shop, proxy, kind, fault, calls):
     sessions = Sessions(kind, shop.dsn.with_host("127.0.0.1", proxy.port), connect_args={"read_timeout": 3})
     await check(shop, proxy.arm(fault), sessions, calls)
+
+
+@LONG
+async def test_the_next_insert_waits_for_a_commit_that_is_still_under_way(shop, proxy):
+    sessions = Sessions("flask", shop.dsn.with_host("127.0.0.1", proxy.port), connect_args={"read_timeout": 3})
+    release = asyncio.Event()
+    armed = proxy.arm(HoldCommit(release))
+    checking = asyncio.create_task(check(shop, armed, sessions, 1))
+    try:
+        await armed.wait(30)
+        await eventually(lambda: sql(shop.dsn, INSERTING))
+    finally:
+        release.set()
+        await checking  # the task would wait for ever for a proxy that has closed
 
 
 async def check(shop, armed, sessions, calls):

@@ -6,11 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
 import pytest
-from sqlalchemy import create_engine, select, text
+from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import sessionmaker
 
 from receiver import App, once
+from receiver.celery import joining
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.once_sessions import Base, Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
@@ -283,6 +284,47 @@ def test_a_task_calls_another_with_or_without_its_session(shop):
     assert (shop.finish(outer.delay("a")), shop.words(), shop.receipts()) == (outer.name, "abb", 1)
     with pytest.raises(TypeError, match="session"):
         outer.delay("a", session=1)
+
+
+@ALL
+def test_sent_tasks_commit_with_the_receipt(shop, sessions):
+    received = []
+
+    @shop.task()
+    def notify(word):
+        received.append(word)
+
+    def save(session):
+        target = session() if callable(session) else session
+        event.listen(target, "after_commit", lambda _: notify.delay("listener"))
+        session.add(word := Word(word="a"))
+        session.commit()
+        notify.delay(word.word)
+        session.close()
+        crash_first()
+
+    shop.in_task(sessions, lambda: sessions.once(save))
+    assert sorted(received) == ["a", "listener"]
+
+
+@kinds("scoped")
+def test_only_a_joining_inside_the_function_ties_tasks_to_its_rollbacks(shop, sessions):
+    received = []
+
+    @shop.task()
+    def notify(word):
+        received.append(word)
+
+    def save(session):
+        notify.delay("a")
+        with joining(session):
+            notify.delay("x")
+            session.rollback()
+            notify.delay("b")
+        crash_first()
+
+    shop.in_task(sessions, joining(sessions.factory)(lambda: sessions.once(save)))
+    assert sorted(received) == ["a", "b"]
 
 
 def test_the_steps_of_an_apps_async_task_run_concurrently(shop):
