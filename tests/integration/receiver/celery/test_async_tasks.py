@@ -4,7 +4,7 @@ import asyncio
 import inspect
 
 import pytest
-from celery import Task, current_task, group
+from celery import VERSION, Task, current_task, group
 from flask import Flask, current_app
 from pydantic import BaseModel
 from sentry_sdk.integrations.celery import _wrap_task_call
@@ -25,6 +25,7 @@ async def double(number):
     return 2 * number
 
 
+@pytest.mark.skipif(VERSION < (5, 5), reason="the option pydantic is new in Celery 5.5")
 async def test_an_async_task_is_awaited_inside_its_options(site):
     seen, loops = [], set()
 
