@@ -24,7 +24,7 @@ from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_of
-from receiver.celery.messages import encrypted, envelope, steps, values
+from receiver.celery.messages import concurrency, encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
 from receiver.encryption.cipher import digests_of
 from receiver.encryption.messages import ciphertext_in, decrypted
@@ -148,11 +148,33 @@ def submission(celery: Any, message: Message) -> Submission:
         message = message | running.inheritance_for(headers)
     step_key = running.key_of(step_id_of(message), queue) if running else None
     key = step_key or key_for(name_of(headers["task"]))
+    try:
+        if (concurrency_key := concurrency_key_of(celery, message)) is not None:
+            options["concurrency_key"] = concurrency_key
+    except InvalidRequest:
+        # The task before a step has done its work, and must not fail. The step's own worker finds the error again.
+        if step_key is None:
+            raise
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
         exactly_once.check_fits(made.handler, body_mark(message, commits_end=_has_backend(celery)), made.payload)
     return made
+
+
+def concurrency_key_of(celery: Any, message: Message) -> str | None:
+    """Return the key that a message needs. The option of the call overrides that of the task. Raises InvalidRequest."""
+    name = message["headers"]["task"]
+    key = None
+    if (of_call := message["properties"].get(concurrency.OPTION)) is not None:
+        key = concurrency.for_orbit(name, of_call)
+    elif name in MAPS:
+        key = concurrency.of_map(celery, _own_payload(message)[1], unpacks=name == "celery.starmap")
+    elif concurrency.option_of(task := celery.tasks.get(name)) is not None:
+        key = concurrency.of_task(task, *_own_payload(message)[:2])
+    if key is not None and (body := body_in(celery, message)) is not None:
+        raise InvalidRequest(f"task {body.name}: {concurrency.NOT_EXACTLY_ONCE}; use @once instead")
+    return key
 
 
 def body_mark(message: Message, *, commits_end: bool) -> str:

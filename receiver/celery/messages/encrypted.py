@@ -82,9 +82,14 @@ def as_defined(celery: Any, message: Message) -> Message:
 
 def as_scheduled(celery: Any, message: Message) -> Message:
     """Mark a new message if its entry in `beat_schedule` has the option. django-celery-beat has no column for it."""
-    name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
-    entry = (celery.conf.beat_schedule or {}).get(name) if isinstance(name, str) else None
+    entry = (celery.conf.beat_schedule or {}).get(entry_name_of(message))
     return message | {ENCRYPTED: True} if _is_encrypted_entry(entry) else message
+
+
+def entry_name_of(message: Message) -> str | None:
+    """Return the name of the entry for which django-celery-beat has sent a message, or None."""
+    name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
+    return name if isinstance(name, str) else None
 
 
 def _is_encrypted_entry(entry: object) -> bool:

@@ -11,13 +11,14 @@ from celery import states
 from celery.app import trace
 from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded
 
+from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import GaveWay
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import DeclaredFailure
 from receiver.celery import failures
 from receiver.celery.messages import first_sent, steps
-from receiver.celery.messages.conversion import submission
+from receiver.celery.messages.conversion import body_in, concurrency_key_of, submission
 from receiver.celery.sending import collecting
 from receiver.celery.sending.writing import holding_successors, rows_of, write
 from receiver.celery.tracer import errbacks, receipts
@@ -32,6 +33,26 @@ _REQUEUES_AT_ONCE: Final = 10
 class Execution(Run):
     """A run of an ordinary task."""
 
+    def require_concurrency_key(self, context: TaskContext) -> None:
+        """Send the message again if it lacks its key, as from a sender that only knows the task's name.
+
+        Raises Withdrawn then, and WorkerFailure if the task cannot have its key.
+        """
+        celery, key = self._task.app, context.key or context.task_id
+        if context.concurrency_key is not None and body_in(celery, self._message) is None:
+            return
+        try:
+            if concurrency_key_of(celery, self._message) is None:
+                return
+        except InvalidRequest as error:
+            self._name_links(steps.lineage_of(self._message, key))
+            with self._following(key, context.task_id), self._passing_on(context.key):
+                self._fail(error)
+            raise self._end_after(states.FAILURE, error) from error
+        with self._following(key, context.task_id), self._passing_on(context.key):
+            self._send_again(steps.lineage_of(self._message, key), has_run=False)
+        raise Withdrawn(REQUEUED)
+
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
@@ -41,8 +62,7 @@ class Execution(Run):
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)
         following = partial(self._following, key, context.task_id)
-        if collecting.current() is not None:
-            steps.name_all(task.app, self._context, lineage.for_links)
+        self._name_links(lineage)
         kwargs = receipts.begin(task, self._message, lineage, request.kwargs)
         try:
             with (
@@ -79,6 +99,10 @@ class Execution(Run):
             end = self._end_after(info.state, info.retval)
         raise end
 
+    def _name_links(self, lineage: steps.Lineage) -> None:
+        if collecting.current() is not None:
+            steps.name_all(self._task.app, self._context, lineage.for_links)
+
     def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
         """Return what a task's exception means to Orbit. `state` is that of the tracer."""
         if state == states.IGNORED:
@@ -91,9 +115,9 @@ class Execution(Run):
             self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
         return failure
 
-    def _send_again(self, lineage: steps.Lineage) -> None:
+    def _send_again(self, lineage: steps.Lineage, *, has_run: bool = True) -> None:
         """Send the message again as a new task, because the attempts of one task would come to an end."""
-        count = self._message.get(steps.REQUEUES, 0) + 1
+        count = self._message.get(steps.REQUEUES, 0) + (1 if has_run else 0)
         sent = first_sent.members_for(self._message["headers"], self._request.id)
         again = submission(self._task.app, self._message | {steps.REQUEUES: count, **sent, **lineage.as_members()})
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0

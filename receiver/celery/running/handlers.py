@@ -67,6 +67,7 @@ class Handlers:
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = Execution(task, message, redelivered=redelivered)
             execution.receive()
+            execution.require_concurrency_key(context)
             if body_in(self._celery, message) is not None:  # only now, because a run checks the content type
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.app.extension import Ignored
+from receiver.celery.messages import concurrency
 from receiver.encryption.keys import ALL_SETTING
 from receiver.setup.spelling import option_like, setting_like
 
-_OF_CALL: Final = (ENCRYPTED, "transactional")
+_OF_CALL: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
 _OF_TASK: Final = (*_OF_CALL, "exactly_once")
 
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
@@ -28,6 +29,14 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
         if type(text := attributes.get("exactly_once")) is str and text.lower() in {"false", "0", "no", "off"}:
             yield Ignored(
                 f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
+            )
+        if concurrency.option_of(task) is not None:
+            if attributes.get("exactly_once"):
+                yield Ignored(f"task {name}: {concurrency.NOT_EXACTLY_ONCE}", "use @once instead")
+        elif attributes.get(concurrency.OPTION) is not None:
+            yield Ignored(
+                f"task {name}: its attribute {concurrency.OPTION} is not used as a key",
+                "give a string, a function in the decorator or a staticmethod, or rename the attribute",
             )
     for entry in (celery.conf.beat_schedule or {}).values():
         if isinstance(entry, Mapping):  # its name can have secret arguments
@@ -59,9 +68,10 @@ def _attributes_of(task: Any) -> dict[str, object]:
 
 
 def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...]) -> Iterator[Ignored]:
-    """All our options are True or False, so a method `encrypt` is no near miss."""
+    """All our options but the key are True or False, so a method `encrypt` is no near miss."""
     for name, value in given.items():
-        if isinstance(value, bool) and (meant := _option_like(name, options)) and meant not in given:
+        meant = _option_like(str(name), options)
+        if meant and meant not in given and (isinstance(value, bool) or meant == concurrency.OPTION):
             yield Ignored(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery.messages import encrypted, large
+from receiver.celery.messages import concurrency, encrypted, large
 from receiver.celery.messages.conversion import submission
 from receiver.celery.messages.steps import is_successor
 from receiver.celery.sending import alone, blocks, collecting, misspelt, outages, refused
@@ -70,7 +70,7 @@ def keeping() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]
 
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
-    message = encrypted.as_scheduled(celery, message)
+    message = concurrency.with_inherited(celery, encrypted.as_scheduled(celery, message))
     headers = message["headers"]
     misspelt.warn_of_call(headers["task"], message["properties"])
     joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))

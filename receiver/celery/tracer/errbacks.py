@@ -1,7 +1,7 @@
-"""Send an errback with `exactly_once` or `once` as a task, even if Celery would call it inline.
+"""Send an errback with `exactly_once`, `once` or a concurrency key as a task, even if Celery would call it inline.
 
 Celery calls an errback of the form `(request, exc, traceback)` as a function, in the failed task's process. It would
-have no transaction or receipt of its own there, and every attempt would call it again. So its three arguments are
+have no transaction, receipt or key of its own there, and every attempt would call it again. So its three arguments are
 serialized, and restored just before its body runs. Waiting tasks have this form, so it may only grow.
 """
 
@@ -22,7 +22,7 @@ from orbit.sdk.errors import InvalidRequest
 from receiver.app.exactly_once import takes_tx, without_tx
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages import values
+from receiver.celery.messages import concurrency, values
 from receiver.celery.messages.conversion import is_exactly_once, is_once
 from receiver.celery.tracer.stand_in import StandIn
 
@@ -42,8 +42,7 @@ def intercept(backend: Any) -> None:
 def _call(celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None) -> None:
     """Celery still decides which errbacks are inline. Those with the option only do something else when called."""
     errbacks = [celery.signature(errback) for errback in request.errbacks]
-    tasks = [celery.tasks.get(errback.task) for errback in errbacks]
-    has_option = [is_exactly_once(task) or is_once(task) for task in tasks]
+    has_option = [_needs_own_task(celery, errback) for errback in errbacks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
     if not any(has_option) or is_eager or celery not in celery_apps():
         original(request, error, traceback)
@@ -57,6 +56,14 @@ def _call(celery: Any, original: Callable[..., None], request: Any, error: Excep
     original(changed, error, traceback)
     for errback in inline:  # only now, because Celery would swallow an error
         _send(errback, request, error, traceback)
+
+
+def _needs_own_task(celery: Any, errback: Any) -> bool:
+    task = celery.tasks.get(errback.task)
+    if task is None or errback.subtask_type:
+        return False  # Celery sends it anyway
+    has_key = errback.options.get(concurrency.OPTION) is not None or concurrency.option_of(task) is not None
+    return has_key or is_exactly_once(task) or is_once(task)
 
 
 class _Errback(StandIn):

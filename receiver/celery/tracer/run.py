@@ -62,7 +62,8 @@ class Run:
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             own = envelope.with_defaults(message)
-            got = received(own, task.app.conf.accept_content, redelivered=redelivered or steps.REQUEUES in message)
+            redelivered = redelivered or bool(message.get(steps.REQUEUES))
+            got = received(own, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
                 got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
             )

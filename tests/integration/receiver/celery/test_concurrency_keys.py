@@ -1,0 +1,129 @@
+"""The option `concurrency_key`: with which key a task runs, by whichever way it was sent."""
+
+from asyncio import to_thread
+
+import pytest
+from celery import chord, group
+from celery.exceptions import Reject
+
+from orbit.sdk.errors import InvalidRequest
+from orbit.sdk.runner.current import ATTEMPT
+from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+
+# ruff: noqa: F811 - fixtures
+
+
+def held_key():
+    return ATTEMPT.get().context.concurrency_key
+
+
+def noting_task(site, **options):
+    """Return a task that notes the key that it runs with, and returns its first argument."""
+
+    def work(self, account=1, cents=0):
+        assert not self.request.delivery_info or not self.request.delivery_info["redelivered"]
+        site.calls.append(held_key())
+        return account
+
+    return site.task(work, bind=True, **{"concurrency_key": lambda account: f"account-{account}"} | options)
+
+
+async def send_by_name(site, task, *args, **options):
+    """Send a task as a program does that has not imported it."""
+    del site.app.tasks[task.name]
+    result = await to_thread(site.app.send_task, task.name, args, **options)
+    site.app.tasks[task.name] = task
+    return result
+
+
+async def test_retries_steps_and_tasks_sent_by_name_run_with_their_keys(site):
+    def flaky(self):
+        site.calls.append(held_key())
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+        return 7
+
+    keyed = noting_task(site)
+    first = site.task(flaky, bind=True, concurrency_key="of-task").s().set(concurrency_key="of-call")
+    assert await site.value(first | keyed.s() | noting_task(site, concurrency_key=None).s()) == 7
+    await send_by_name(site, keyed, 8, link=keyed.s())
+    await site.run()
+    assert site.calls == ["of-call", "of-call", "account-7", None, "account-8", "account-8"]
+
+
+@pytest.mark.long
+async def test_each_kind_of_canvas_has_its_keys(site):
+    task = noting_task(site, autoretry_for=(OSError,))
+    replaced = site.task(lambda self: self.replace(task.s(5)), bind=True)
+    errback = site.task(lambda request, error, traceback: site.calls.append(held_key()), concurrency_key="errback")
+    for canvas, keys in [
+        (group(task.s(), task.s(cents=5, account=2)), ["account-1", "account-2"]),
+        (group(task.s(1), task.s(2)).set(concurrency_key=0), ["0", "0"]),
+        (chord([task.s(3)], task.s()), ["account-3", "account-[3]"]),
+        (chord([task.s(3)], task.s().set(concurrency_key="sum")), ["account-3", "sum"]),
+        ((task.s(3) | task.s()).set(concurrency_key="first"), ["account-3", "first"]),
+        (replaced.s().set(concurrency_key="replaced"), ["account-5"]),
+        (task.map([4, 4]), ["account-4", "account-4"]),
+        (task.chunks([(1, 0), (2, 0)], 1), ["account-1", "account-2"]),
+        (task.s(6, "large" * 100_000), ["account-6"]),
+        (site.task(lambda: 1 / 0).s().on_error(errback.s()), ["errback"]),
+    ]:
+        site.calls.clear()
+        await site.ended(canvas)
+        assert sorted(site.calls) == keys
+
+
+@pytest.mark.long
+async def test_a_requeue_and_an_automatic_retry_keep_the_key_and_new_arguments_change_it(site):
+    def work(self, account):
+        site.calls.append(held_key())
+        if len(site.calls) == 1:
+            raise Reject(requeue=True)
+        if len(site.calls) == 2:
+            raise OSError
+        if len(site.calls) == 3:
+            raise self.retry(args=(2,), headers={})
+
+    options = {"acks_late": True, "autoretry_for": (OSError,), "default_retry_delay": 0}
+    task = site.task(work, bind=True, concurrency_key=lambda account: account, **options)
+    for of_call, keys in [(None, ["1", "1", "1", "2"]), ("call", ["call"] * 4)]:
+        site.calls.clear()
+        await site.ended(task.s(1).set(concurrency_key=of_call))
+        assert site.calls == keys
+
+
+@pytest.mark.long
+async def test_a_task_that_cannot_have_its_key_never_runs(site):
+    broken = noting_task(site, concurrency_key=lambda account: account["id"])
+    body = noting_task(site, concurrency_key=None, exactly_once=True)
+    for canvas, reason in [
+        (broken.s(1), "function raised TypeError"),
+        (broken.s({"id": [1]}), "not list"),
+        (broken.map([{"id": 1}, {"id": 2}]), "use a group"),
+        (body.s().set(concurrency_key="key"), "exactly_once"),
+    ]:
+        with pytest.raises(InvalidRequest, match=reason):
+            await to_thread(canvas.apply_async)
+
+    by_name = [await send_by_name(site, broken), await send_by_name(site, body, concurrency_key="key")]
+    step = await site.ended(site.echo.s("before") | broken.s().on_error(site.echo.si("errback")))
+    assert [await site.state(result.id) for result in (step.parent, step, *by_name)] == ["SUCCESS", *["FAILURE"] * 3]
+    assert site.calls == ["before", "errback"]
+
+
+@pytest.mark.long
+async def test_any_text_is_a_key_and_none_is_no_key(site):
+    task = noting_task(site, concurrency_key=lambda account: account)
+    texts = ["a@example.com", "é", "è", "a b", "a_b", "", "x" * 200, "x" * 201]
+    await site.ended(group(task.s(text) for text in [*texts, *texts, None]))
+    assert len(set(site.calls) - {None}) == len(texts)
+    assert (site.calls.count(None), site.calls.count("a@example.com")) == (1, 2)
+
+
+@pytest.mark.long
+async def test_a_run_of_django_celery_beat_has_the_key_of_its_entry_or_header(site):
+    task = noting_task(site)
+    site.app.conf.beat_schedule = {"nightly": {"task": task.name, "options": {"concurrency_key": "entry"}}}
+    await site.ended(task.s().set(headers={"periodic_task_name": "nightly"}))
+    await site.ended(task.s().set(headers={"periodic_task_name": "in the table", "concurrency_key": "header"}))
+    assert site.calls == ["entry", "header"]
