@@ -29,6 +29,7 @@ from toxiproxy.common.faults import (
     UnrecognisedTraffic,
 )
 from toxiproxy.common.journal import Entry, Journal, Point
+from toxiproxy.delay import DelayProxy
 from toxiproxy.mysql.proxy import MySQLProxy
 from toxiproxy.mysql.transactions import TransactionTrace
 from toxiproxy.websocket.relay import FrameRelay
@@ -42,6 +43,7 @@ __all__ = [
     "CutInHandshake",
     "DarkLink",
     "DelayCommitOk",
+    "DelayProxy",
     "DropCommitOk",
     "DropFrame",
     "DropReply",

@@ -70,6 +70,7 @@ def against(name: str, commit: str, *, rounds: int, scale: float, cases: Collect
             if not (copy := root / file.relative_to(ROOT)).exists():
                 copy.parent.mkdir(exist_ok=True)
                 shutil.copy(file, copy)
+        shutil.copytree(ROOT / "toxiproxy", root / "toxiproxy")  # both sides get the same network
         # An embedded node does not import from its working folder, and would otherwise run the installed code.
         paths = filter(None, (str(root), os.environ.get("PYTHONPATH")))
         environ = os.environ | {"PYTHONPATH": os.pathsep.join(paths)}

@@ -14,6 +14,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.harness.agent import ROOT
+from bench.harness.idle import cpu_ticks, idle_share
 
 
 def describe(folder: Path | None = None) -> dict[str, str | int | float]:
@@ -36,15 +37,9 @@ def describe(folder: Path | None = None) -> dict[str, str | int | float]:
 
 def _busy() -> float:
     """Measure for one second which share of the CPU time other programs use, before the benchmark starts."""
-
-    def times() -> list[int]:
-        # proc(5): user, nice, system, idle, iowait, …
-        return [int(value) for value in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
-
-    before = times()
+    before = cpu_ticks()
     time.sleep(1)
-    spent = [after - earlier for earlier, after in zip(before, times(), strict=True)]
-    return 1 - (spent[3] + spent[4]) / max(sum(spent), 1)
+    return 1 - idle_share(before)
 
 
 def _fdatasync_ms(folder: Path | None) -> float:

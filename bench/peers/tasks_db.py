@@ -1,4 +1,4 @@
-"""django-tasks-db: eight `db_worker` with their default options, each of which runs one task at a time."""
+"""django-tasks-db: several `db_worker` with their default options, each of which runs one task at a time."""
 
 from __future__ import annotations
 
@@ -29,11 +29,13 @@ _MANAGE: Final = (sys.executable, "-m", "django")
 
 
 @contextmanager
-def running_tasks_db(run: Run, server: MySQLServer, folder: Path) -> Iterator[System]:
+def running_tasks_db(
+    run: Run, server: MySQLServer, folder: Path, count: int = WORKERS, proxy: tuple[str, int] | None = None
+) -> Iterator[System]:
     """Create a database on this server, and run the workers until the context ends. `folder` gets their logs."""
-    run.uses("django-tasks-db", f"{version('django-tasks-db')}, {WORKERS} workers, CONN_MAX_AGE=None, PyMySQL")
+    run.uses("django-tasks-db", f"{version('django-tasks-db')}, CONN_MAX_AGE=None, PyMySQL")
     dsn = server.create_account(server.create_database("tasks"), ["ALL PRIVILEGES"])
-    host, port = dsn.hosts[0]
+    host, port = proxy or dsn.hosts[0]
     database = {"NAME": dsn.database, "USER": dsn.user, "PASSWORD": dsn.password, "HOST": host, "PORT": port}
     environ = os.environ | {
         "DJANGO_SETTINGS_MODULE": "bench.peers.tasks_db_settings",
@@ -45,7 +47,7 @@ def running_tasks_db(run: Run, server: MySQLServer, folder: Path) -> Iterator[Sy
     system = System(environ, folder, {"mysqld": server.pid})
     with ExitStack() as stack:
         workers = {}
-        for number in range(WORKERS):
+        for number in range(count):
             path = folder / f"db_worker-{number}.log"
             with path.open("wb") as log:
                 workers[path] = spawn([*_MANAGE, "db_worker"], environ=environ, folder=ROOT, stdout=log, stderr=log)
