@@ -145,7 +145,8 @@ def open_sandbox(
 def _create_databases(server: MySQLServer) -> dict[str, str]:
     """Create both databases, and return the DSNs of their three accounts."""
     platform, receiver = server.create_database("platform"), server.create_database("receiver")
-    own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")  # for an application and its migrations
+    # For an application, its migrations, and loading its dump.
+    own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES", "LOCK TABLES")
     privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
     return {
         "platform": server.create_account(platform, PLATFORM_PRIVILEGES).render(),

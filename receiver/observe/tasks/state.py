@@ -75,7 +75,7 @@ class Effect(StrEnum):
     """Why a task may already have had its effect."""
 
     UNKNOWN = "Nobody knows whether the work was done."
-    PARTLY = "What was done before the exception stays."
+    PARTLY = "What was done before the exception stays, unless it was rolled back."
     UNDER_WAY = "The work has begun."
 
 

@@ -28,6 +28,8 @@ def follow_until_the_failure(reader, framework, port):
 
     for title in ("Get a database", framework, "Run a task"):
         reader.follow(sections[title])
+    if framework == "FastAPI":
+        reader.follow(sections["Test it"])
     reader.exports = [". .orbit/env"]  # only for the test's own queries
     reader.sees(ORDERS, "1999\t1999")
     reader.follow(sections["Retry a failure"])
