@@ -92,14 +92,17 @@ class _Conclusion:
         closed = {join_id_of(one) for _, end in ends for one in end.closed}
         begun = {join_id_of(one.id) for _, end in ends for one in end.chords}
         of_chords = await self._chords_to_lock(ends, reports.keys(), closed)
-        if writes := [*_states_of(ends), *follows]:
-            await self._tx.together(*writes)
-        # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
-        locked = await changes.lock(self._tx, by_key)
         creation: list[Asked] = [(changes.creation_of(of_chords, queue_id), {})] if of_chords else []
-        if writes := [*creation, *_steps_of(ends)]:
-            await self._tx.together(*writes)
-        locked += await changes.lock(self._tx, of_chords)
+        # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
+        answers = await self._tx.together(
+            *_states_of(ends),
+            *follows,
+            *changes.locks_of(by_key),
+            *creation,
+            *_steps_of(ends),
+            *changes.locks_of(of_chords),
+        )
+        locked = [Join._make(row) for answer in answers for row in answer.rows]
         counting = [one for one in locked if one.id not in closed]
         await joins.count(self._tx, counting, reports | by_key, may_be_replay=self.replayed)
         for join in locked:

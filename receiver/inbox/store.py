@@ -197,7 +197,9 @@ class Store:
         """
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
-        await transaction.execute(inbox, duplicate_ok=True)
+        names = () if calls is None else self._earlier_names()
+        if reads_views := compare or bool(names):
+            await transaction.execute(inbox, duplicate_ok=True)
         older, succeeded = (
             await self._compare(transaction, records, SELECT_VERSIONS, self.scope) if compare else ({}, set())
         )
@@ -205,15 +207,17 @@ class Store:
             self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
         handled: dict[str, Verdict] = {}
-        if newer and calls is not None and (names := self._earlier_names()):
+        if newer and names:
             earlier = {"names": names, "queue_id": self.scope["queue_id"]}
             handled, succeeded_earlier = await self._compare(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
             succeeded |= succeeded_earlier
             newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
+        writes = [] if reads_views else [inbox]
         if views := [one.view for one in newer if one.task_id not in succeeded]:
-            await transaction.execute((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
+            writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
         if views := [one.view for one in newer if one.task_id in succeeded]:
-            await transaction.execute(ADVANCE_MANY.of(views))
+            writes.append(ADVANCE_MANY.of(views))
+        await transaction.together(*((write, {}) for write in writes), duplicate_ok=not reads_views)
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
             due = [one for one in events if one.task_id not in succeeded]

@@ -33,7 +33,7 @@ from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Mapping
+    from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
     from typing import Any, Never
 
     from orbit.mysql.pool import LanePool
@@ -89,7 +89,7 @@ class Relay:
         self._marks = Marks(partial(self._settle, is_claimed=False))
         self._can_mark = True
         self._chooser = Chooser()
-        self._receivers: list[str] = []
+        self._receivers: Sequence[str] = []
         self._receivers_until = 0.0
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
@@ -161,10 +161,7 @@ class Relay:
     async def _poll(self) -> int:
         """Begin to send the rows that are due, if they are this relay's. Return their number."""
         session = self.lead.session
-        poll = partial(
-            claims.poll, queue_id=self._queue_id, lock=self.lead.name, sent=self._marks.keys, leads=session is not None
-        )
-        due = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
+        due = await self._read_due(leads=session is not None)
         if due is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
             return 0
@@ -186,6 +183,17 @@ class Relay:
             await self._marks.flush()  # or the next leader would send these rows again
             self.lead.pass_on()
         return 0 if way is Way.PASS_ON_AND_LEAVE else await self._claim(due)
+
+    async def _read_due(self, *, leads: bool) -> Due | None:
+        """Return None without an outbox. The leader's poll renews the list of receivers before a task needs it."""
+        poll = partial(claims.poll, queue_id=self._queue_id, lock=self.lead.name, sent=self._marks.keys, leads=leads)
+        now = time.monotonic()
+        if leads and self._receivers and now >= self._receivers_until - GROUP_S / 2:
+            due = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_S))
+            self._receivers, self._receivers_until = due.receivers if due else (), now + GROUP_S
+            if due is not None:  # otherwise, perhaps only `receiver_state` is missing
+                return due
+        return await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
 
     def _condition(self, due: Due) -> Condition:
         rows = [row for of_queue in due.queues.values() for row in of_queue]

@@ -6,7 +6,7 @@ from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Written
-from orbit.mysql.transaction import Transaction
+from orbit.mysql.transaction import Asked, Transaction
 from receiver.records.access import named, sql
 from receiver.records.joins import chords
 from receiver.records.joins.states import COLUMNS, Join, State
@@ -50,6 +50,11 @@ SAVE_MEMBERS: Final = RepeatedRow(
 async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
     """Lock those of these joins that exist."""
     return [Join._make(row) for row in await tx.fetch(_LOCK, {"ids": sorted(ids)})] if ids else []
+
+
+def locks_of(ids: Collection[str]) -> list[Asked]:
+    """Return the query of `lock`, if it needs one, for a caller that sends it together with other statements."""
+    return [(_LOCK, {"ids": sorted(ids)})] if ids else []
 
 
 async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:

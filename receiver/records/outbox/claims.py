@@ -11,6 +11,7 @@ A claim `InPlace` changes no indexed column, and so never waits for a gap.
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -19,6 +20,7 @@ from receiver.records.access import sql
 from receiver.records.outbox import changed
 from receiver.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
 from receiver.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
+from receiver.records.state import QUEUE_OF_EACH_RECEIVER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -64,16 +66,19 @@ _POLL: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)),"
     f" EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_ROW}"
 ) + "".join(
-    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
+    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
     f" ORDER BY due_at, operation_key LIMIT {FEW})"
     for number, queue in enumerate(("$own", "''"))
 )
 
-POLL: Final = sql(f"SELECT NULL, NULL, {_POLL}")
+POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 """One row with what `Due` knows of the whole table, and the first due rows, each with the number of its queue."""
-POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, {_POLL}")
+POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
+_RECEIVERS: Final = f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
+POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVERS}), {_POLL}")
+"""POLL_AS_LEADER, which also reads `receiver_state`."""
 LOCK_DUE: Final = sql(
     f"SELECT {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
@@ -140,6 +145,8 @@ class Due(NamedTuple):
     has_blocked: bool
     leader: int | None
     executed: str | None
+    receivers: Sequence[str] = ()
+    """The queue of each receiver's name, if the poll has asked for that."""
 
     @property
     def keys(self) -> set[str]:
@@ -154,18 +161,25 @@ class Due(NamedTuple):
 
 
 async def poll(
-    transaction: Transaction, queue_id: str, *, lock: str = "none", sent: Sequence[str] = (), leads: bool = False
+    transaction: Transaction,
+    queue_id: str,
+    *,
+    lock: str = "none",
+    sent: Sequence[str] = (),
+    leads: bool = False,
+    with_receivers: bool = False,
 ) -> Due:
     """Return what is due for the relay of a queue, except what it has `sent`. Only one that `leads` gets requests."""
+    as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     found = await transaction.fetch(
-        POLL_AS_LEADER if leads else POLL,
+        as_leader if leads else POLL,
         {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _POLLED_BYTES if leads else 0},
     )
-    ((executed, leader, needs_check, has_blocked),) = (row[1:5] for row in found if row[0] is None)
+    ((executed, receivers, leader, needs_check, has_blocked),) = (row[1:6] for row in found if row[0] is None)
     queues: dict[str, list[Claimed]] = {}
-    for number, row in sorted(((row[0], _claimed(row[5:])) for row in found if row[0] is not None), key=_place):
+    for number, row in sorted(((row[0], _claimed(row[6:])) for row in found if row[0] is not None), key=_place):
         queues.setdefault((queue_id, NO_QUEUE)[number], []).append(row)
-    return Due(queues, bool(needs_check), bool(has_blocked), leader, executed)
+    return Due(queues, bool(needs_check), bool(has_blocked), leader, executed, json.loads(receivers or "[]"))
 
 
 def _place(numbered: tuple[int, Claimed]) -> tuple[bytes, str]:

@@ -54,8 +54,9 @@ class Proxied:
 
     def __init__(self, receiver: Bench, proxy: MySQLProxy, version: str) -> None:
         self.proxy = proxy
-        # Settings, the check for the primary, insert and upsert. OceanBase is first asked for its version.
-        self._before_commit = 5 if "OceanBase" in version else 4
+        # Settings, the check for the primary, the option for several statements and its trial, and the insert with the
+        # upsert. OceanBase is first asked for its version.
+        self._before_commit = 6 if "OceanBase" in version else 5
         self.dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
         self._lane = receiver.lane(self.dsn, times=PATIENT)
         self.store = receiver.kind(self._lane, consumer_name=NAME, queue_id=QUEUE)

@@ -16,25 +16,25 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store
 
 
-async def test_a_newer_event_takes_three_commands_a_stale_one_seven_a_duplicate_four_and_then_two(
+async def test_a_newer_event_takes_two_commands_a_stale_one_six_a_duplicate_four_and_then_two(
     receiver: Bench,
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=PATIENT)
         await store.apply(an_event(1, version=1))  # opens the connection, which is not part of any event
-        assert await _trips(proxy, store, an_event(2, version=5)) == (3, Applied(applied=True, duplicate=False))
-        assert await _trips(proxy, store, an_event(9, version=6)) == (3, Applied(applied=True, duplicate=False))
-        # INSERT, the view refuses, ROLLBACK; INSERT, SELECT, UPDATE, COMMIT.
-        assert await _trips(proxy, store, an_event(3, version=4)) == (7, Applied(applied=False, duplicate=False))
+        assert await _trips(proxy, store, an_event(2, version=5)) == (2, Applied(applied=True, duplicate=False))
+        assert await _trips(proxy, store, an_event(9, version=6)) == (2, Applied(applied=True, duplicate=False))
+        # INSERT with the view, which refuses; ROLLBACK; INSERT, SELECT, UPDATE, COMMIT.
+        assert await _trips(proxy, store, an_event(3, version=4)) == (6, Applied(applied=False, duplicate=False))
         # INSERT, refused, ROLLBACK, SELECT, ROLLBACK. After a known event, the SELECT comes first.
         assert await _trips(proxy, store, an_event(3, version=4)) == (4, Applied(applied=False, duplicate=True))
         assert await _trips(proxy, store, an_event(2, version=5)) == (2, Applied(applied=True, duplicate=True))
-        assert await _trips(proxy, store, an_event(5, version=7)) == (5, Applied(applied=True, duplicate=False))
-        assert await _trips(proxy, store, an_event(6, version=8)) == (3, Applied(applied=True, duplicate=False))
+        assert await _trips(proxy, store, an_event(5, version=7)) == (4, Applied(applied=True, duplicate=False))
+        assert await _trips(proxy, store, an_event(6, version=8)) == (2, Applied(applied=True, duplicate=False))
         before = proxy.round_trips(1)
         with pytest.raises(VersionConflict):
             await store.apply(an_event(4, version=8))
-        assert proxy.round_trips(1) - before == 6
+        assert proxy.round_trips(1) - before == 5
 
 
 async def _trips(proxy: MySQLProxy, store: Store, event: Event) -> tuple[int, Applied]:
