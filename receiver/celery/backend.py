@@ -27,6 +27,7 @@ from receiver.celery.apps import celery_apps
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.celery.results import bulk, chords, contents, members
+from receiver.celery.results.waiting import Wait
 from receiver.celery.sending import alone, collecting
 from receiver.celery.tracer import errbacks
 from receiver.flows.end import State
@@ -172,7 +173,14 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         Otherwise, the timing would decide whether a chord raises the exception of its member, or a ChordError.
         """
-        meta = super().wait_for(task_id, *arguments, on_interval=on_interval, **options)
+        wait = Wait()
+
+        def after_miss() -> None:
+            wait.announce([stored_id(task_id)])
+            if on_interval is not None:
+                on_interval()
+
+        meta = super().wait_for(task_id, *arguments, on_interval=after_miss, **options)
         if on_interval is not None and meta["status"] != states.SUCCESS:
             on_interval()
         return meta
@@ -192,6 +200,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """Yield each of these tasks once it is ready. Raises Celery's TimeoutError."""
         waiting = {stored_id(one): one for one in task_ids}
         deadline, rounds = time.monotonic() + (math.inf if timeout is None else timeout), 0
+        wait = Wait()
         while True:
             for result_id, content in self.read(results.READ_READY, list(waiting), states=tuple(READY_STATES)):
                 meta = self.meta_in(content)
@@ -202,6 +211,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 return
             if (left_s := deadline - time.monotonic()) <= 0:
                 raise self.TimeoutError(f"Operation timed out ({timeout})")
+            wait.announce(waiting)
             if on_interval is not None:
                 on_interval()
             time.sleep(min(0.5 if interval is None else interval, left_s))

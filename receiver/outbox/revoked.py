@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.errors import NotCommitted, log_fields
@@ -10,7 +11,7 @@ from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
 from receiver.records.access import Rows
 from receiver.records.revocations.rows import Revocation, Target
-from receiver.records.revocations.statements import revocations_of, written_at
+from receiver.records.revocations.statements import revocations_and_awaited, written_at
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 CALL_S: Final = 5.0
 AGAIN_S: Final = 0.5
 _TASKS_AT_ONCE: Final = 64
+_AWAITED_MOST: Final = 1000
 
 _log: Final = get_logger(__name__)
 
@@ -29,13 +31,15 @@ _log: Final = get_logger(__name__)
 class Lookup(NamedTuple):
     """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`.
 
-    `sent_by` is a time by which the task was sent, even if its row is gone or was written again.
+    `sent_by` is a time by which the task was sent, even if its row is gone or was written again. With the `result_id`
+    of our result backend, the lookup also learns whether a reader waits for the task's value.
     """
 
     key: str
     targets: tuple[Target, ...]
     reach_s: float
     sent_by: datetime | None = None
+    result_id: str | None = None
 
 
 class Revoked:
@@ -49,6 +53,8 @@ class Revoked:
         """Whether the table had any row at the last look."""
         self._waiting: set[Lookup] = set()
         """The lookups that have failed and are tried again."""
+        self.awaited: deque[str] = deque(maxlen=_AWAITED_MOST)
+        """The last result ids for which lookups have found a waiting reader. Any thread can use `in`."""
 
     @property
     def problem(self) -> str | None:
@@ -86,7 +92,10 @@ class Revoked:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
 
     async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
-        stored = await revocations_of(self._rows, {target for lookup in lookups for target in lookup.targets})
+        targets = {target for lookup in lookups for target in lookup.targets}
+        result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
+        stored, awaited = await revocations_and_awaited(self._rows, targets, result_ids)
+        self.awaited.extend(awaited)
         self._in_use = stored is not None
         return [await self._strongest(lookup, stored or []) for lookup in lookups]
 

@@ -4,6 +4,7 @@ contents    the text in which a state is stored
 packing     makes a collected end fit into a result
 reporting   puts it into the task's report
 bulk        reads states in batches
+waiting     tells the workers which values a reader waits for
 chords      writes a chord as a join, and sends or fails its callback
 members     reports the outcome of a chord's member
 unlock      lets that job appear to the application as a task of Celery

@@ -8,6 +8,7 @@ import signal
 import time
 from collections import Counter
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from celery.utils.time import rate
@@ -19,12 +20,14 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
+from receiver.celery.backend import is_used_by
 from receiver.celery.messages import envelope, first_sent
 from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, stored_in
 from receiver.celery.sending import revoking
 from receiver.celery.worker.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
 from receiver.outbox.revoked import Lookup
+from receiver.records.results.rows import stored_id
 from receiver.records.revocations.rows import REVOKED
 
 if TYPE_CHECKING:
@@ -85,7 +88,12 @@ class CeleryGate(AppGate):
         if not isinstance(payload, dict) or (headers := _headers_in(payload_version, payload)) is None:
             return None
         first = first_sent.of(payload, key)
-        return Lookup(first.key or "", revoking.targets_in(headers), REVOKE_EXPIRES, first.at)
+        result_id = stored_id(headers.get("id")) if self._has_our_backend else None
+        return Lookup(first.key or "", revoking.targets_in(headers), REVOKE_EXPIRES, first.at, result_id)
+
+    @cached_property
+    def _has_our_backend(self) -> bool:
+        return self._app.celery is not None and is_used_by(self._app.celery)
 
     async def admit(self, task: AssignedTask) -> Word | None:
         """Give an early task back to Orbit. Safe to cancel."""
@@ -135,7 +143,13 @@ class CeleryGate(AppGate):
             # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
             return False
         name = task.labels.get("task", task.handler) if task.handler in {CARRIER, LARGE} else task.handler
-        return self._is_only_stored(name, task, result)
+        return self._is_only_stored(name, task, result) and not self._is_awaited(task)
+
+    def _is_awaited(self, task: AssignedTask) -> bool:
+        """Whether a reader had begun to wait for the value when the task's revocations were last looked up."""
+        if self.revoked is None or (headers := _headers_in(task.payload_version, task.payload)) is None:
+            return False
+        return stored_id(headers.get("id")) in self.revoked.awaited
 
     async def _watch(self) -> None:
         while self._running:

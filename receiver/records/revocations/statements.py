@@ -3,19 +3,23 @@
 
 from collections.abc import Collection
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
 from receiver.records.access import Rows, sql
 from receiver.records.joins.states import id_of_after
 from receiver.records.outbox.states import NO_QUEUE, valid_time
+from receiver.records.results.awaited import AWAITED, AWAITED_AMONG
 from receiver.records.revocations.rows import Revocation, Target
 
 # The second part adds a row without a kind unless the table is empty.
-FIND: Final = sql(
+_FIND: Final = (
     "(SELECT kind, target, revoked_at, terminate_signal FROM receiver_revocations"
     " WHERE kind IN ($kinds) AND target IN ($targets) AND queue_id IN ('', $queue_id))"
     " UNION ALL (SELECT NULL, NULL, NULL, NULL FROM receiver_revocations LIMIT 1)"
 )
+FIND: Final = sql(_FIND)
+FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})")
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _OF_TASK: Final = "WHERE kind = 'key' AND target = $key"
@@ -43,8 +47,33 @@ BLOCKED_AT: Final = sql(
 
 async def revocations_of(rows: Rows, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
     """Return at least the revocations of these targets, or None if nobody revokes tasks. Safe to cancel."""
+    return _revocations_in(await rows.fetch_if_migrated(FIND, **_values_of(targets)))
+
+
+async def revocations_and_awaited(
+    rows: Rows, targets: Collection[Target], result_ids: list[str]
+) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
+    """Like `revocations_of`. The same query finds those of `result_ids` for whose values a reader waits."""
+    if targets and result_ids:
+        try:
+            found = await rows.fetch(FIND_WITH_AWAITED, ids=result_ids, **_values_of(targets))
+        except NotCommitted as error:
+            # A problem of the results' table must not hide a revocation.
+            if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED, LOCK_WAIT_TIMEOUT}:
+                raise
+        else:
+            awaited = [result_id for kind, result_id, _, _ in found if kind == AWAITED]
+            return _revocations_in([row for row in found if row[0] != AWAITED]), awaited
+    return await revocations_of(rows, targets), []
+
+
+def _values_of(targets: Collection[Target]) -> dict[str, list[str]]:
     kinds, texts = sorted({target.kind for target in targets}), sorted({target.text for target in targets})
-    if not (found := await rows.fetch_if_migrated(FIND, kinds=kinds, targets=texts)):
+    return {"kinds": [*kinds], "targets": texts}
+
+
+def _revocations_in(found: list[tuple[Any, ...]]) -> list[tuple[Target, Revocation]] | None:
+    if not found:
         return None
     return [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in found if kind]
 

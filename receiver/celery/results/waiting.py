@@ -1,0 +1,44 @@
+"""Tell the workers which values a reader waits for, so that these do not wait for their batch.
+
+A worker reads this together with a task's revocations, so it costs other tasks neither a statement nor a COMMIT.
+"""
+
+from __future__ import annotations
+
+import time
+from contextvars import Context
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from kombu.exceptions import OperationalError
+
+from receiver.celery.sending import alone
+from receiver.records.results.awaited import write_awaited
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+_IDS_MOST: Final = 200
+"""The limit of one INSERT. A larger group only names its last members, because those decide when the wait ends."""
+_AFTER_FAILURE_S: Final = 60.0
+"""A failure closes its connection, so a reader that may not write must not try in each call."""
+
+
+class Wait:
+    """One call of `get`, which writes at most once."""
+
+    _paused_until: ClassVar[float] = 0.0
+
+    def __init__(self) -> None:
+        self._is_announced = False
+
+    def announce(self, result_ids: Collection[str]) -> None:
+        """Say that these stored ids are still missing. If that fails, their values come with the next batch."""
+        if self._is_announced or len(result_ids) > _IDS_MOST or time.monotonic() < Wait._paused_until:
+            return
+        self._is_announced = True
+        connections = alone.own_connections()
+        try:
+            # Like `alone.commit`, but a hint is not worth waiting for the end of an outage.
+            Context().run(connections.send, None, OperationalError, [write_awaited(result_ids)])
+        except (OperationalError, connections.error):
+            Wait._paused_until = time.monotonic() + _AFTER_FAILURE_S
