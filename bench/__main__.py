@@ -17,7 +17,7 @@ from bench.harness.agent import AgentFailed
 from bench.harness.machine import describe
 from bench.harness.peer import Missing
 from bench.harness.rounds import ROUNDS, Run
-from bench.report import RESULTS, SHOWN
+from bench.report import ALL_SHOWN, RESULTS
 from bench.report import main as report
 
 NAMES = sorted(module.name for module in iter_modules(benchmarks.__path__))
@@ -69,7 +69,7 @@ def main(
     if results is None and rounds >= ROUNDS and scale >= 1 and not cases:
         results = RESULTS
     missing = []
-    for name in names or (SHOWN if cases == "shown" else NAMES):
+    for name in names or (ALL_SHOWN if cases == "shown" else NAMES):
         machine = describe()
         if float(machine["busy_before"]) > BUSY:
             click.echo(f"{name}: other programs use this machine now, so the results will vary", err=True)
@@ -96,9 +96,9 @@ def main(
 def _chosen(name: str, cases: str) -> tuple[str, ...]:
     if cases != "shown":
         return tuple(case.strip() for case in cases.split(";") if case.strip())
-    if name not in SHOWN:
+    if name not in ALL_SHOWN:
         raise click.UsageError(f"docs/benchmarks.md shows no case of {name}")
-    return SHOWN[name]
+    return ALL_SHOWN[name]
 
 
 def _run(

@@ -41,6 +41,16 @@ LOAD: Final = (
     ("statements a second of a single worker at rest", "idle", "values", "statements/s"),
 )
 """Figures without a reference: their text, their benchmark, and their place in the samples of its first shown case."""
+DISTANCE_BEGIN: Final = "<!-- distance, made by python -m bench.report -->\n"
+DISTANCE: Final = {
+    **{f"{workers}, 1 kind": "1 worker, 1 kind" for workers in ("1 worker", "4 workers", "8 workers")},
+    **{f"{workers}, 20 kinds": "1 worker, 20 kinds" for workers in ("1 worker", "8 workers")},
+    "keys": None,
+    "slowed down": None,
+    "4 consumers": None,
+}
+"""The shown cases of `distance`, which has a table of its own, each with the same case for one worker if it has one."""
+ALL_SHOWN: Final = {**SHOWN, "distance": tuple(DISTANCE)}
 
 
 class Line(NamedTuple):
@@ -148,6 +158,35 @@ def _load(files: Iterable[dict[str, Any]]) -> Iterator[str]:
             yield f"| {text} | {median(values):.1f} ({min(values):.1f} to {max(values):.1f}) |"
 
 
+def distance_table(files: Iterable[dict[str, Any]]) -> str:
+    """Format the medians of `distance` as a Markdown table, with the machine."""
+    file = next((file for file in files if file["file"] == "distance"), None)
+    if file is None:
+        return "Nothing has been measured yet.\n"
+    results = {result["case"]: result for result in file["results"]}
+    rows = [
+        "| case | side | tasks or results a second: median (least to most) | factor | statements for each | idle CPU |",
+        "| --- | --- | --- | --- | --- | --- |",
+    ]
+    for case, single in DISTANCE.items():
+        if case not in results or (single and single not in results):
+            continue
+        result = results[case]
+        for role, samples in result["samples"].items():
+            base = results[single]["samples"][role] if single else result["samples"]["reference"]
+            unit = "tasks/s" if "tasks/s" in samples[0]["values"] else "events/s"
+            rates = [sample["values"][unit] for sample in samples]
+            factor = median(rates) / median(sample["values"][unit] for sample in base)
+            statements = median(sample["values"]["statements"] for sample in samples)
+            idle = median(sample["facts"]["idle CPU %"] for sample in samples)
+            rows.append(
+                f"| {case} | {result[f'{role}_name']} | {median(rates):.1f} ({min(rates):.1f} to {max(rates):.1f})"
+                f" | {factor:.2f} | {statements:.1f} | {idle:.0f}% |"
+            )
+    machine = file["machine"]
+    return "\n".join([*rows, "", f"Version {machine['version']} measured these on {_machine(machine)}.", ""])
+
+
 def _machine(machine: dict[str, Any]) -> str:
     return (
         f"{machine['cores']} cores of {machine['cpu']}, {machine['memory_gib']} GiB,"
@@ -155,11 +194,11 @@ def _machine(machine: dict[str, Any]) -> str:
     )
 
 
-def insert(page: str, made: str) -> str:
+def insert(page: str, made: str, begin: str = BEGIN) -> str:
     """Replace the part of the page between the two marks."""
-    before, _, rest = page.partition(BEGIN)
+    before, _, rest = page.partition(begin)
     _, _, after = rest.partition(END)
-    return f"{before}{BEGIN}{made}{END}{after}"
+    return f"{before}{begin}{made}{END}{after}"
 
 
 def _plot_ratios(found: list[Line], path: Path) -> None:
@@ -218,8 +257,10 @@ def _save(figure: Any, path: Path) -> None:
 
 def main() -> None:
     """Write table and plots."""
-    files = shown(read(RESULTS))
-    PAGE.write_text(insert(PAGE.read_text(), table(files)))
+    saved = read(RESULTS)
+    files = shown(saved)
+    page = insert(PAGE.read_text(), table(files))
+    PAGE.write_text(insert(page, distance_table(saved), DISTANCE_BEGIN))
     if files:
         PLOTS.mkdir(exist_ok=True)
         _plot_ratios(lines(files), PLOTS / "ratios.svg")

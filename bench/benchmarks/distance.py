@@ -11,12 +11,15 @@ stored and acknowledged. A round fails unless each task has run once and has its
 
 With keys, each tenth task has one of five concurrency keys. "Slowed down" makes the delay and the tasks three times as
 long, which leaves CPU time free. What a worker does at rest then adds more statements to each task.
+
+The consumers share one subscription and one node of a separate Orbit. Their handler inserts one row for each result,
+or with "batches" all rows of a group at once. The time lasts from the first delivery of a backlog to its last commit.
+The statements include Orbit's. A round fails unless each result has exactly one row.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import time
 from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
@@ -26,6 +29,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bench.embedded import embedded_on
 from bench.harness.arrivals import waited_ms
 from bench.harness.backlog import KINDS, SLOTS, sustained_rate
+from bench.harness.consumers import consumers
+from bench.harness.distant import ROUND_TRIP_S, running_proxy
 from bench.harness.idle import cpu_ticks, idle_share
 from bench.harness.meters import database_load
 from bench.harness.peer import wait_until
@@ -47,7 +52,6 @@ if TYPE_CHECKING:
 
 APP: Final = "bench.peers.celery_backlog:app"
 SENDER: Final = "backlog_producer"
-ROUND_TRIP_S: Final = 0.02
 TASK_S: Final = 0.1
 TASKS_FOR_A_SLOT: Final = 20
 KEYS: Final = 5
@@ -140,9 +144,17 @@ class _Workers:
 
 
 def measure(run: Run) -> None:
-    """Compare workers with django-tasks-db and with each other."""
+    """Compare workers with django-tasks-db and with each other, and then four consumers with one."""
+    _compare_workers(run)
+    for case, handler, events in (("4 consumers", "on_result", 800), ("4 consumers, batches", "batches", 4000)):
+        with ExitStack() as stack:
+            each = run.scaled(events, least=8)
+            run.compare(case, *(consumers(run, stack, count, handler, count * each) for count in (4, 1)))
+
+
+def _compare_workers(run: Run) -> None:
     run.uses("Celery", f"{version('celery')}, task_acks_late=True, prefork")
-    with mysql_server() as server, _proxy(server) as proxy, ExitStack() as lasting:
+    with mysql_server() as server, running_proxy(server) as proxy, ExitStack() as lasting:
         run.uses("MySQL", mysql_settings(server.admin))
         ours, theirs = partial(_ours, server, proxy), partial(_tasks_db, run, server, proxy)
         single, eight = (_Workers(run, lasting, proxy, ours, count) for count in (1, 8))
@@ -161,13 +173,6 @@ def measure(run: Run) -> None:
         slow = eight.side("8 workers", slower=SLOWER)
         run.compare("slowed down", slow, single.side("1 worker", slower=SLOWER))
         run.compare("keys, slowed down", eight.side("with keys", keys=KEYS, slower=SLOWER), slow)
-
-
-@contextmanager
-def _proxy(server: MySQLServer) -> Iterator[Agent]:
-    host, port = server.admin.hosts[0]
-    with run_folder() as folder, System(os.environ, folder, {}).agent("proxy", host, str(port)) as proxy:
-        yield proxy
 
 
 @contextmanager

@@ -4,7 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.report import BEGIN, END, PAGE, RESULTS, SHOWN, insert, lines, read, shown, table
+from bench.report import (
+    BEGIN,
+    DISTANCE_BEGIN,
+    END,
+    PAGE,
+    RESULTS,
+    SHOWN,
+    distance_table,
+    insert,
+    lines,
+    read,
+    shown,
+    table,
+)
 
 
 def result(unit: str, better: str, *ratios: float) -> dict[str, Any]:
@@ -41,6 +54,25 @@ def test_a_figure_is_shown_without_the_limit_that_the_project_has_set_itself() -
     assert "limit" not in table([file])
 
 
+def test_more_workers_are_compared_with_one_of_their_own_side() -> None:
+    def case(name: str, unit: str, **rates: float) -> dict[str, Any]:
+        samples = {
+            role: [{"values": {unit: rate, "statements": 20}, "facts": {"idle CPU %": 30}}]
+            for role, rate in rates.items()
+        }
+        return {"case": name, "subject_name": "ours", "reference_name": "other", "samples": samples}
+
+    results = [
+        case("1 worker, 1 kind", "tasks/s", subject=8, reference=5),
+        case("8 workers, 1 kind", "tasks/s", subject=56, reference=40),
+        case("4 consumers", "events/s", subject=300, reference=100),
+    ]
+    made = distance_table([result("tasks/s", "higher", 1, 2, 4) | {"file": "distance", "results": results}])
+    assert "| 8 workers, 1 kind | ours | 56.0 (56.0 to 56.0) | 7.00 | 20.0 | 30% |" in made
+    assert "| 8 workers, 1 kind | other | 40.0 (40.0 to 40.0) | 8.00 |" in made
+    assert "| 4 consumers | ours | 300.0 (300.0 to 300.0) | 3.00 |" in made
+
+
 def test_only_what_is_between_the_marks_is_replaced() -> None:
     assert insert(f"a\n{BEGIN}old\n{END}b\n", "new\n") == f"a\n{BEGIN}new\n{END}b\n"
 
@@ -48,6 +80,7 @@ def test_only_what_is_between_the_marks_is_replaced() -> None:
 def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text()
     assert page == insert(page, table(shown(read(RESULTS))))
+    assert page == insert(page, distance_table(read(RESULTS)), DISTANCE_BEGIN)
 
 
 def test_the_page_has_exactly_the_chosen_cases() -> None:
