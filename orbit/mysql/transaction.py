@@ -218,7 +218,7 @@ class Transaction:
             self._connection.drop()
             unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
             self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
-        elif classify_application(errno, oceanbase=self._oceanbase).passes:
+        elif classify_application(errno, oceanbase=self.is_oceanbase).passes:
             self._doomed_by(error, duplicate_ok=False)
         else:
             # An error packet does not say whether the transaction is still open. The next OK packet does.
@@ -334,7 +334,8 @@ class Transaction:
             raise self.failure
 
     @property
-    def _oceanbase(self) -> bool:
+    def is_oceanbase(self) -> bool:
+        """Whether the server is OceanBase."""
         return is_oceanbase(self._connection.server_version)
 
     def _refuse_if_over(self) -> None:
@@ -351,7 +352,7 @@ class Transaction:
             raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         reason: str | None = None
         try:
-            sql = statement_of(statement).sql(parameters, oceanbase=self._oceanbase)
+            sql = statement_of(statement).sql(parameters, oceanbase=self.is_oceanbase)
         except Unsendable as unsendable:
             reason = str(unsendable)
         if reason is not None:
@@ -360,12 +361,14 @@ class Transaction:
 
     def _doomed_by(self, error: BaseException, *, duplicate_ok: bool) -> BaseException:
         errno = errno_of(error)
-        if not keeps_connection(errno, oceanbase=self._oceanbase):
+        if not keeps_connection(errno, oceanbase=self.is_oceanbase):
             self._connection.drop()
         if duplicate_ok and errno == 1062:
             return self._doom(DuplicateKey())
         reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
-        failure = self._doom(StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self._oceanbase), reason))
+        failure = self._doom(
+            StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self.is_oceanbase), reason)
+        )
         # Raise a cancellation, KeyboardInterrupt and similar exceptions unchanged.
         return failure if isinstance(error, Exception) else error
 

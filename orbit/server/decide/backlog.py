@@ -8,7 +8,7 @@ a worker with 200 capabilities 200 times as much as a worker with one. Two thing
   capabilities, so an outdated one only costs time.
 - `Shortlist`: one search finds the tasks for several claims. A task that arrives later comes after all of these, unless
   it has a higher priority, or its group has no task in the list. The list is only a hint, because a claim checks each
-  task again when it locks it.
+  task again when it locks it. Other nodes take the same tasks, so its length follows the demand of all nodes.
 
 A worker can divide its capabilities into groups, such as Celery's queues, which then take `Turns`.
 """
@@ -17,16 +17,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from orbit.server.decide.dispatch import rank_of
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.protocol.worker.frames import Capability
 
-SHORTLIST_MAX: Final = 128
+SHORTLIST_MAX: Final = 256
 """The most tasks that a search reads for later claims."""
 
 Kind: TypeAlias = tuple[str, str, str]
@@ -102,26 +104,54 @@ def plan_of(kinds: Collection[Kind], busy: Collection[str], foreign: Collection[
     return Plan(tuple(kind for kind in kinds if kind[0] in left_out), tuple((run[0], run[-1]) for run in runs))
 
 
+@dataclass(slots=True)
+class KeyWalk:
+    """Where a session's next search for tasks with keys begins: after these turns, by capability.
+
+    `laps` has the capabilities whose walk has begun at the start since a task was last found, and whether it has
+    reached the end. `many_keys` has those whose last full page did not end in a long line for one key.
+    """
+
+    after: dict[Kind, str] = field(default_factory=dict)
+    laps: dict[Kind, bool] = field(default_factory=dict)
+    many_keys: set[Kind] = field(default_factory=set)
+
+    def conclude(self, kinds: Iterable[Kind], *, found: bool, whole: bool) -> bool:
+        """End a search. Return whether it has read all keys, alone or with earlier searches that found nothing."""
+        if not found and all(self.laps.get(kind) for kind in kinds):
+            whole = True
+            self.after.clear()
+        if found or whole:
+            self.laps.clear()
+        return whole
+
+
 class Shortlist:
-    """The first tasks without a key that the last search has found, until a claim tries to lock them."""
+    """The first tasks that the last search has found, until a claim has locked them or passed over them."""
 
     def __init__(self) -> None:
         self.searched_at = 0.0
         self._tasks: dict[str, Candidate] = {}
+        self._awaited_keys: Collection[str] = ()
         self._used = 0
+        self._size = 0
         self._accepted_at: dict[tuple[int, int], float] = {}
         """When the last new task was accepted, by group and priority."""
 
     @property
     def next_size(self) -> int:
-        """How many tasks the next search should find. It follows the demand, so that slow workers cause small reads."""
-        return min(2 * self._used, SHORTLIST_MAX)
+        """How many tasks the next search should find. It follows the demand, so that slow workers cause small reads.
 
-    def replace(self, tasks: Iterable[Candidate], searched_at: float) -> None:
-        """Keep the result of a search that began at this time. The tasks are in order."""
+        It shrinks slowly, because a list that only served one claim does not show what other nodes took afterwards.
+        """
+        return min(max(2 * self._used, self._size * 7 // 8), SHORTLIST_MAX)
+
+    def replace(self, tasks: Iterable[Candidate], searched_at: float, awaited_keys: Collection[str] = ()) -> None:
+        """Keep the tasks, in order, of a search that began at this time, and the keys that kept others off the list."""
         self.searched_at = searched_at
         self._tasks = {one.task_id: one for one in tasks}
-        self._used = 0
+        self._awaited_keys = awaited_keys
+        self._size, self._used = self.next_size, 0
 
     def tasks(self, *, searched_after: float) -> list[Candidate]:
         """Return the tasks that still come first, or none if the search is too old."""
@@ -135,6 +165,11 @@ class Shortlist:
     def accepted(self, group: int, priority: int, now: float) -> None:
         """Let a new task overtake where it may, also the tasks of a search that is still running."""
         self._accepted_at[group, priority] = now
+
+    def released(self, key: str) -> None:
+        """Make the next claim search, if a task that comes before the end of the list has waited for this key."""
+        if key in self._awaited_keys:
+            self.clear()
 
     def remove(self, task_ids: Iterable[str]) -> None:
         """Forget tasks that a claim takes, on this node or on another."""
@@ -164,6 +199,13 @@ class Backlog:
         self.shortlist = Shortlist()
         self.plan = plan_of(self.capabilities, (), ())
         self._foreign: set[str] = set()
+
+    def candidate(
+        self, line: Line, available_at: datetime, task_id: str, now: datetime, key: str | None = None
+    ) -> Candidate:
+        """Return a task with its rank and its group."""
+        kind, priority = line
+        return Candidate(rank_of(priority, available_at, now), available_at, task_id, key, priority, self.groups[kind])
 
     def overflowed(self, page: Iterable[Kind]) -> None:
         """Leave out the handlers of other workers that a full page had. The next `replan` applies this."""

@@ -1,214 +1,33 @@
-"""The SQL to choose the next tasks for a worker, in order, and to lock them.
+"""The SQL to lock a worker's next tasks, and to keep a queue's limits.
 
-Tasks are assigned in the order min(9, priority + waited_s // 30) descending, then available_at, then task_id. This
-order changes with time, so no index can have it. But of two tasks with the same capability, key and priority, the one
-that was available first always comes first. The index `ix_tasks_dispatch` has this order.
-
-So for tasks without a key, it is enough to read the first ones of each capability and priority. They are read without
-locks, sorted, and then locked by primary key. For tasks with a key, pages of `ix_tasks_turn` tell which free keys have
-tasks that are due, and then the first tasks of these keys are read in the same way. Each page begins with another turn,
-so it skips the rest of a long line for one key (`services.workers.candidates`).
-
-A claim does not ask for each capability, and in a backlog most claims do not search at all; see `decide.backlog`.
-
-The queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
+All nodes find the same list of tasks (`searches`), so MySQL chooses among them: it goes down the list, and locks the
+first that no other claim has. A locking read of `ix_tasks_dispatch` would need no list. But it could only keep the
+order within one capability and priority, and would lock the index before the row, unlike a cancellation.
 """
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
-from datetime import datetime
-from functools import lru_cache
-from typing import Final, NamedTuple
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import and_, bindparam, func, literal_column, select
 from sqlalchemy.dialects.mysql import insert as upsert
 
-from orbit.mysql.statement import Statement, compile_statement
-from orbit.protocol.worker.frames import Capability
-from orbit.server.decide.backlog import Kind, Line
-from orbit.server.decide.dispatch import AGE_S, PRIORITY_MAX
+from orbit.mysql.statement import Parameter, Statement, compile_statement
 from orbit.server.records.attempts import NOW, OPEN
-from orbit.server.records.hints import no_skip_scan
-from orbit.server.records.ledger import NEEDED
+from orbit.server.records.ledger import NEEDED, TaskRow
+from orbit.server.records.searches import KEY_IS_HELD
 from orbit.server.records.tables import attempts, concurrency_permits, queue_starts, tasks
+
+if TYPE_CHECKING:
+    from orbit.mysql.transaction import Transaction
 
 GATE: Final = ""
 """The key of a permit that serialises claims of a queue with a limit. No task can have this key."""
 
 _T: Final = tasks.c
-# The engines have different binary collations. Without one here, that of the table's column decides a comparison.
-_NAME: Final = "VARCHAR({length}) CHARACTER SET utf8mb4 PATH '$.{name}'"
-
-_ORDER: Final = "queue_id, state, handler, handler_version, payload_version, concurrency_key, priority, available_at"
-_ABLE: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (
-                   number FOR ORDINALITY,
-                   handler {_NAME.format(length=128, name="handler")},
-                   handler_version {_NAME.format(length=64, name="handler_version")},
-                   payload_version {_NAME.format(length=64, name="payload_version")},
-                   concurrency_key {_NAME.format(length=128, name="concurrency_key")})) AS able"""
-_LINES: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (
-                   number FOR ORDINALITY,
-                   handler {_NAME.format(length=128, name="handler")},
-                   handler_version {_NAME.format(length=64, name="handler_version")},
-                   payload_version {_NAME.format(length=64, name="payload_version")},
-                   priority SMALLINT PATH '$.priority')) AS able"""
-_CAPABLE: Final = """queue_id = %s AND handler = able.handler
-                  AND handler_version = able.handler_version AND payload_version = able.payload_version"""
-_RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, UTC_TIMESTAMP(6)) DIV {AGE_S})"
-
-# The innermost queries of HEADS and LINES read the index in order and stop at their limit. For this, ORDER BY must have
-# all columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
-# one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
-# OceanBase refuses `due.priority` as a column of the result, with error 5481.
-HEADS: Final = Statement(
-    f"""
-    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key, level.number
-      FROM {_ABLE}
-      CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
-      CROSS JOIN LATERAL (
-           SELECT task_id, priority, available_at, concurrency_key
-             FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key = able.concurrency_key
-              AND priority = level.number AND start_before > UTC_TIMESTAMP(6)
-            ORDER BY {_ORDER}, task_id
-            LIMIT 1) AS due
-     WHERE due.available_at <= UTC_TIMESTAMP(6)
-    """,
-    ("capabilities", "queue_id"),
-)
-"""The first task of each priority for some keys, as a `Candidate`. Each key is given with its capability."""
-_DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
-_FIRST_TURN: Final = f"""(SELECT key_turn FROM {tasks} FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
-             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""
-
-
-class PageRow(NamedTuple):
-    """A row of `page`."""
-
-    task_id: str
-    handler: str
-    handler_version: str
-    payload_version: str
-    key: str | None
-    priority: int
-    available_at: datetime
-    can_start: bool
-    now: datetime
-
-    @property
-    def kind(self) -> Kind:
-        """The capability that the task needs."""
-        return self.handler, self.handler_version, self.payload_version
-
-
-@lru_cache(maxsize=64)
-def _page(ranges: int) -> Statement:
-    return Statement(
-        f"""
-        SELECT task_id, handler, handler_version, payload_version, concurrency_key, priority, available_at,
-               available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)
-          FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-         WHERE queue_id = %s AND state = 'WAITING' AND ({" OR ".join(["handler BETWEEN %s AND %s"] * ranges)})
-         LIMIT %s
-        """,
-        ("queue_id", *(f"name_{number}" for number in range(2 * ranges)), "page"),
-    )
-
-
-def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[Statement, dict[str, str | int]]:
-    """Return the query for some waiting tasks whose handlers are in these ranges."""
-    names = (name for pair in ranges for name in pair)
-    bounds = {f"name_{number}": name for number, name in enumerate(names)}
-    return _page(len(ranges)), {"queue_id": queue_id, "page": size, **bounds}
-
-
-def _priority(direction: str) -> str:
-    order = ", ".join(f"{column} {direction}" for column in _ORDER.split(", "))
-    return f"""(SELECT {no_skip_scan(tasks)} priority FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL ORDER BY {order} LIMIT 1)"""
-
-
-class SurveyRow(NamedTuple):
-    """A row of SURVEY. The priorities are those of the tasks without a key, and None if there are none."""
-
-    number: int
-    lowest_priority: int | None
-    highest_priority: int | None
-    keys_due: bool | None
-    """Whether a task with a key is not delayed. None if no task has a key."""
-    now: datetime
-
-    @property
-    def priorities(self) -> range:
-        """The priorities whose lines may have tasks."""
-        if self.lowest_priority is None or self.highest_priority is None:
-            return range(0)
-        return range(self.lowest_priority, self.highest_priority + 1)
-
-
-SURVEY: Final = Statement(
-    f"""
-    SELECT able.number - 1, {_priority("ASC")}, {_priority("DESC")}, NULLIF({_FIRST_TURN}, '~') < {_DELAYED},
-           UTC_TIMESTAMP(6)
-      FROM {_ABLE}
-    """,
-    ("queue_id", "queue_id", "queue_id", "capabilities"),
-)
-"""What is waiting for each of some capabilities, which are numbered from 0."""
-LINES: Final = Statement(
-    f"""
-    SELECT able.number - 1, head.available_at, head.task_id
-      FROM {_LINES}
-      CROSS JOIN LATERAL (
-           SELECT task_id, available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = able.priority
-              AND start_before > UTC_TIMESTAMP(6)
-            ORDER BY {_ORDER}, task_id
-            LIMIT %s) AS head
-     WHERE head.available_at <= %s
-    """,
-    ("lines", "queue_id", "first", "now"),
-)
-"""The first tasks of some lines, if they are due: the number of the line, available_at and task_id."""
-KEYED_PAGE: Final = Statement(
-    f"""
-    WITH page AS (
-         SELECT task_id, concurrency_key, priority, available_at, start_before, key_turn
-           FROM {tasks} FORCE INDEX (ix_tasks_turn)
-          WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
-            AND key_turn > %s AND key_turn < {_DELAYED}
-          ORDER BY key_turn, task_id
-          LIMIT %s),
-         found AS (
-         SELECT page.*, {_RANK} AS place,
-                EXISTS (SELECT 1 FROM {concurrency_permits} AS held
-                         WHERE held.queue_id = %s AND held.concurrency_key = page.concurrency_key
-                           AND held.attempt_id IS NOT NULL) AS taken
-           FROM page),
-         ready AS (
-         SELECT found.*, ROW_NUMBER() OVER (
-                    PARTITION BY concurrency_key ORDER BY place DESC, available_at, task_id) AS turn
-           FROM found
-          WHERE NOT taken AND available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6))
-    (SELECT place, available_at, task_id, concurrency_key FROM ready WHERE turn = 1
-      ORDER BY place DESC, available_at, task_id LIMIT %s)
-    UNION ALL
-    (SELECT COUNT(*) OVER (), NULL, key_turn, IF(taken, NULL, concurrency_key)
-       FROM found ORDER BY key_turn DESC LIMIT 1)
-    """,
-    (
-        *("queue_id", "handler", "handler_version", "payload_version", "after", "page", "queue_id"),
-        "count",
-    ),
-)
-"""The first task of each free key as a `Candidate`, in one page of tasks with keys of one capability.
-
-One more row, without a time, has the number of tasks in the page, its last turn, and that key if it is free.
-"""
-
 _CLAIMED: Final = (
     *NEEDED,
     _T.handler_version,
@@ -223,26 +42,58 @@ _CLAIMED: Final = (
 )
 COLUMNS: Final = tuple(column.key for column in _CLAIMED)
 """The column names of LOCK_TASKS."""
-LOCK_TASKS: Final = compile_statement(
-    select(*_CLAIMED)
-    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(
-        _T.task_id.in_(bindparam("task_ids", expanding=True)),
-        _T.queue_id == bindparam("queue_id"),
-        _T.state == literal_column("'WAITING'"),
-        _T.available_at <= NOW,
-        _T.start_before > NOW,
-        _T.cancel_requested_at.is_(None),
-    )
-    .with_for_update(skip_locked=True)
+_SELECTED: Final = ", ".join("UTC_TIMESTAMP(6)" if name == "now" else f"task.{name}" for name in COLUMNS)
+_CAN_START: Final = f"""task.queue_id = %s AND task.state = 'WAITING' AND task.cancel_requested_at IS NULL
+       AND task.available_at <= UTC_TIMESTAMP(6) AND task.start_before > UTC_TIMESTAMP(6)
+       AND (task.concurrency_key IS NULL OR {KEY_IS_HELD} = 0)"""
+# MySQL sorts the list before the join, and stops at the limit, so it only keeps the locks of the rows that it returns.
+LOCK_TASKS: Final = Statement(
+    f"""
+    SELECT {_SELECTED}
+      FROM JSON_TABLE(%s, '$[*]' COLUMNS (
+               number FOR ORDINALITY, task_id VARCHAR(32) CHARACTER SET ascii PATH '$')) AS listed
+      STRAIGHT_JOIN {tasks} AS task FORCE INDEX (PRIMARY) ON task.task_id = listed.task_id
+     WHERE {_CAN_START}
+     ORDER BY listed.number
+     LIMIT %s
+       FOR UPDATE OF task SKIP LOCKED
+    """,
+    ("listed", "queue_id", "queue_id", "count"),
 )
-"""Lock those candidates that are still available, and skip those that another transaction has locked."""
-STILL_WAITING: Final = compile_statement(
-    select(_T.task_id)
-    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(_T.task_id.in_(bindparam("task_ids", expanding=True)), _T.state == literal_column("'WAITING'"))
+# OceanBase has no `OF`, and would read the whole table for that join.
+LOCK_TASKS_ON_OCEANBASE: Final = Statement(
+    f"""
+    SELECT {_SELECTED} FROM {tasks} AS task FORCE INDEX (PRIMARY)
+     WHERE task.task_id IN (%s) AND {_CAN_START}
+     ORDER BY LOCATE(task.task_id, %s)
+     LIMIT %s
+       FOR UPDATE SKIP LOCKED
+    """,
+    ("task_ids", "queue_id", "queue_id", "listed", "count"),
 )
-"""Those candidates that no committed claim has taken."""
+
+
+async def lock_first(tx: Transaction, queue_id: str, task_ids: Sequence[str], count: int) -> list[TaskRow]:
+    """Lock the first `count` of these tasks that can still start, and that nobody else has locked. Safe to cancel."""
+    # MySQL releases a row that does not match when it looks up the next one, so the list ends with no task's id.
+    parameters: dict[str, Parameter] = {"listed": json.dumps([*task_ids, ""]), "queue_id": queue_id, "count": count}
+    if tx.is_oceanbase:
+        parameters["task_ids"] = list(task_ids)
+        locked = await tx.fetch(LOCK_TASKS_ON_OCEANBASE, parameters)
+        # There, skipped rows count for the limit. Further locks hold up no claim, because the whole queue is locked.
+        if len(locked) < count < len(task_ids):
+            locked = await tx.fetch(LOCK_TASKS_ON_OCEANBASE, parameters | {"count": len(task_ids)})
+    else:
+        locked = await tx.fetch(LOCK_TASKS, parameters)
+    rows = [dict(zip(COLUMNS, row, strict=True)) for row in locked]
+    return sorted(rows, key=lambda row: task_ids.index(row["task_id"]))[:count]
+
+
+KNOWN_KEYS: Final = Statement(
+    f"SELECT concurrency_key FROM {concurrency_permits} WHERE queue_id = %s AND concurrency_key IN (%s)",
+    ("queue_id", "keys"),
+)
+"""Those keys that have a permit, free or not."""
 
 ENTER_GATE: Final = compile_statement(
     upsert(concurrency_permits)
@@ -294,22 +145,3 @@ UNSTARTED: Final = compile_statement(
     .order_by(attempts.c.leased_at, attempts.c.attempt_id)
 )
 """The attempts of an instance that may still start, with the data for their assignments."""
-
-
-def _named(kind: Kind) -> dict[str, str]:
-    return {"handler": kind[0], "handler_version": kind[1], "payload_version": kind[2]}
-
-
-def capabilities_text(kinds: Iterable[Kind]) -> str:
-    """Return the value for the parameter `capabilities`."""
-    return json.dumps([_named(kind) for kind in kinds])
-
-
-def lines_text(lines: Iterable[Line]) -> str:
-    """Return the value for the parameter `lines`."""
-    return json.dumps([{**_named(kind), "priority": priority} for kind, priority in lines])
-
-
-def heads_text(capability: Capability, keys: Iterable[str | None]) -> str:
-    """Return the value for the parameter `capabilities` of HEADS."""
-    return json.dumps([{**capability.to_body(), "concurrency_key": key} for key in keys])

@@ -34,6 +34,7 @@ CHOSEN = {
     f"{_SERVER}/records/test_unmigrated.py": "test",
     f"{_SERVER}/services/workers/test_claim.py": "not by_their_indexes",
     f"{_SERVER}/services/workers/test_commands.py": "test",
+    f"{_SERVER}/services/workers/test_contention.py": "not keeps_the_locks",
     f"{_SERVER}/services/workers/test_expiry.py": "test",
     f"{_SERVER}/services/workers/test_groups.py": "not few_statements",
     f"{_SERVER}/services/workers/test_queue_names.py": "not cost_the_list and not adds_no_reads",

@@ -13,7 +13,7 @@ from orbit.mysql.errors import CommitUnconfirmed
 from orbit.runtime.logs import get_logger
 from orbit.server.records.instances import LOCK
 from orbit.server.records.ledger import Ledger
-from orbit.server.services.workers import candidates, claim_step, instances, ruling
+from orbit.server.services.workers import claim_step, instances, ruling, search
 from orbit.server.services.workers.assignments import Claimed, Next
 from orbit.server.services.workers.situation import situation_of
 
@@ -34,7 +34,7 @@ async def claim(platform: Platform, session: Session, known: Callable[[], Situat
     ids, and `assignments.again` creates their assignments.
     """
     try:
-        if known().limited or session.key_walk.keys_wait:
+        if known().limited:
             return await _alone(platform, session, known())
         claimed = await platform.commits.run(
             ruling.rule,
@@ -55,7 +55,7 @@ async def _alone(platform: Platform, session: Session, known: Situation) -> Clai
     if known.room == 0:  # it has counted on the commands of a group
         return Claimed(full=True)
     batch = platform.limits.claim_batch
-    found = await candidates.look(platform, session, 2 * batch, min(known.room, batch))
+    found = await search.look(platform, session, 2 * batch, min(known.room, batch))
     if not found.task_ids:
         return Claimed(then=Next.LATER if found.whole else Next.SOON)
 

@@ -2,7 +2,7 @@
 
 It is the same for a claim alone and for claims in a group. Two locks prevent that several claims together exceed a
 limit: that of the instance's row for its capacity, and that of the queue's claim permit for the queue's limits. Only
-a claim that is alone waits for locks, so limits and concurrency keys need a transaction of their own.
+a claim that is alone waits for locks, so limits need a transaction of their own.
 """
 
 from __future__ import annotations
@@ -11,17 +11,16 @@ import asyncio
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from itertools import islice
+from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import Stage
-from orbit.protocol.json.values import new_id
 from orbit.server.decide import dispatch
-from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as sql
 from orbit.server.records import instances as instance_sql
-from orbit.server.services.workers import candidates, next_tasks
+from orbit.server.services.workers import next_tasks, permits
 from orbit.server.services.workers.assignments import Claimed, Next, Permit, lease
-from orbit.server.services.workers.search import Search
+from orbit.server.services.workers.search import Candidates, Search
 from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
@@ -31,12 +30,8 @@ if TYPE_CHECKING:
     from orbit.server.decide.backlog import Backlog, Kind, Shortlist
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
-    from orbit.server.services.workers.candidates import Candidates
     from orbit.server.services.workers.instances import Session
     from orbit.server.services.workers.situation import Situation
-
-CHECKED: Final = 32
-"""If a candidate is gone, a claim checks so many of the following ones with one read."""
 
 
 @dataclass(slots=True)
@@ -106,7 +101,8 @@ class Inquiry:
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
             wanted = sum(min(situation.room, batch) for _, situation in sessions)
-            if sessions and (found := await candidates.without_keys(tx, search, own, wanted)) is not None:
+            if sessions:
+                found = await search.finish(tx, own, wanted)
                 claims += [Claim(one, situation, found) for one, situation in sessions]
         return claims
 
@@ -116,15 +112,16 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
     batches = [min(one.room, platform.limits.claim_batch) for one in claims]
     rooms = [await _within_limits(tx, ledger, batch) for batch in batches]
     await _lock(tx, ledger.queue_id, claims, rooms)
+    granted = await permits.take(tx, ledger.queue_id, [row for claim in claims for row in claim.rows])
     results = []
     for one, batch, room in zip(claims, batches, rooms, strict=True):
-        permitted = await _permitted(tx, ledger.queue_id, one.rows)
+        permitted = [(row, granted[row["task_id"]]) for row in one.rows if row["task_id"] in granted]
         given = await _lease_and_start(platform, ledger, one, permitted)
         then = Next.LATER
         more = len(one.found.task_ids) > batch or not one.found.whole
         if (room and one.found.remembered) or (given and more):
             then = Next.AT_ONCE
-        elif room and one.found.task_ids and not permitted:
+        elif room and not permitted and (one.found.task_ids or not one.found.whole):
             then = Next.SOON
         results.append(Claimed(given or (), then, full=batch == 0))
     return results
@@ -167,6 +164,13 @@ def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[
         tx.when_over(tell)
 
 
+def announce_release(platform: Platform, queue_id: str, key: str | None) -> None:
+    """Tell this node's shortlists that an attempt ends, so that the next task with its key keeps its place."""
+    if key is not None:
+        for backlog in platform.backlogs.get(queue_id, {}).values():
+            backlog.shortlist.released(key)
+
+
 async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:
     """Lock the queue's limits, and return how many of `room` tasks they allow."""
     start_limit, window_ms = ledger.start_limit
@@ -187,60 +191,36 @@ async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:
 
 
 async def _lock(tx: Transaction, queue_id: str, claims: Sequence[Claim], rooms: Sequence[int]) -> None:
-    """Lock tasks for all claims with one statement. Lock more only if some are gone, because others skip them."""
-    shortlists = {one.session.backlog.shortlist for one in claims}
-    tx.when_over(partial(_clear_unless_committed, shortlists))
-    tried: set[str] = set()
-    checked: set[str] = set()
-    while True:
-        owners: dict[str, Claim] = {}
-        for one, room in zip(claims, rooms, strict=True):
-            untried = [task_id for task_id in one.found.task_ids if task_id not in tried]
-            owners |= dict.fromkeys(untried[: room - len(one.rows)], one)
-            tried.update(owners)
-        # This does not wait for the COMMIT, so that the node's other transactions try other tasks.
-        for shortlist in shortlists:
-            shortlist.remove(tried)
-        if not owners:
-            return
-        locked = await tx.fetch(sql.LOCK_TASKS, {"task_ids": sorted(owners), "queue_id": queue_id})
-        rows = {row[0]: dict(zip(sql.COLUMNS, row, strict=True)) for row in locked}
-        for task_id, one in owners.items():
-            if task_id in rows:
-                one.rows.append(rows[task_id])
-        # Other nodes have the same candidates, and may have taken many. To try each would need a statement for each.
-        following: set[str] = set()
-        for task_id in owners.keys() - rows.keys() - checked:
-            following.update([other for other in owners[task_id].found.task_ids if other not in tried][:CHECKED])
-        if following:
-            waiting = await tx.fetch(sql.STILL_WAITING, {"task_ids": sorted(following)})
-            tried |= following - {task_id for (task_id,) in waiting}
-            checked |= following
+    """Lock tasks with one statement for each kind of worker, whose claims have the same candidates."""
+    alike: dict[int, list[tuple[Claim, int]]] = {}
+    for claim, room in zip(claims, rooms, strict=True):
+        if room:
+            alike.setdefault(id(claim.found), []).append((claim, room))
+    for sharing in alike.values():
+        first, _ = sharing[0]
+        # SKIP LOCKED does not skip the transaction's own locks.
+        own = {row["task_id"] for claim in claims for row in claim.rows}
+        task_ids = [task_id for task_id in first.found.task_ids if task_id not in own]
+        count = sum(room for _, room in sharing)
+        rows = iter(await _lock_first(tx, queue_id, first.session.backlog.shortlist, task_ids, count))
+        for claim, room in sharing:
+            claim.rows += islice(rows, room)
 
 
-def _clear_unless_committed(shortlists: Collection[Shortlist], stage: Stage) -> None:
-    """After a rollback, the tasks that were removed from the lists come first again."""
+async def _lock_first(
+    tx: Transaction, queue_id: str, shortlist: Shortlist, task_ids: Sequence[str], count: int
+) -> list[TaskRow]:
+    """Lock the first `count` of these tasks that are free. Remove them, and those before them, from the shortlist."""
+    if not task_ids:
+        return []
+    tx.when_over(partial(_clear_unless_committed, shortlist))
+    rows = await sql.lock_first(tx, queue_id, task_ids, count)
+    tried = task_ids.index(rows[-1]["task_id"]) + 1 if len(rows) == count else len(task_ids)
+    shortlist.remove(task_ids[:tried])
+    return rows
+
+
+def _clear_unless_committed(shortlist: Shortlist, stage: Stage) -> None:
+    """After a rollback, the tasks that were removed from the list come first again."""
     if stage is not Stage.COMMITTED:
-        for shortlist in shortlists:
-            shortlist.clear()
-
-
-async def _permitted(tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> list[tuple[TaskRow, Permit]]:
-    """Take the permits for tasks with a key, in the order of the keys. Skip a task if its permit is taken."""
-    permits: dict[str, Permit] = {}
-    for row in sorted(rows, key=lambda one: one["concurrency_key"] or ""):
-        attempt_id = new_id()
-        if row["concurrency_key"] is None:
-            permits[row["task_id"]] = Permit(attempt_id)
-            continue
-        key = {"queue_id": queue_id, "concurrency_key": row["concurrency_key"]}
-        await tx.execute(attempt_sql.TAKE_PERMIT, key | {"attempt_id": attempt_id})
-        ((holder, fencing_token, floor),) = await tx.fetch(attempt_sql.PERMIT, key)
-        if holder == attempt_id:
-            # The permit is new. Retention may have removed an earlier one of this key, and tokens must grow.
-            if fencing_token == 1 and floor:
-                fencing_token = floor + 1
-                names = {"the_queue_id": queue_id, "the_key": row["concurrency_key"]}
-                await tx.execute(attempt_sql.SET_TOKEN, names | {"token": fencing_token})
-            permits[row["task_id"]] = Permit(attempt_id, fencing_token)
-    return [(row, permits[row["task_id"]]) for row in rows if row["task_id"] in permits]
+        shortlist.clear()

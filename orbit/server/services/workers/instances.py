@@ -21,7 +21,7 @@ from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
 from orbit.protocol.worker.frames import Capability, Capacity, Description, Hello, Welcome
 from orbit.server.decide import queue_names
-from orbit.server.decide.backlog import Backlog
+from orbit.server.decide.backlog import Backlog, KeyWalk
 from orbit.server.records import instances as sql
 from orbit.server.services.access import Caller, check_queue, succeeds
 from orbit.server.services.workers import descriptions
@@ -36,19 +36,6 @@ if TYPE_CHECKING:
 
 class _Raced(Exception):
     """Another hello created the instance between the SELECT and the INSERT."""
-
-
-@dataclass(slots=True)
-class KeyWalk:
-    """Where the session's next search for tasks with keys begins: after these turns, by capability.
-
-    `keys_wait` is true if the last search has found tasks with keys. `laps` has the capabilities whose walk has begun
-    at the start since a task was last found, and whether it has reached the end.
-    """
-
-    after: dict[Capability, str] = field(default_factory=dict)
-    laps: dict[Capability, bool] = field(default_factory=dict)
-    keys_wait: bool = False
 
 
 @dataclass(slots=True, kw_only=True)

@@ -70,7 +70,8 @@ async def hand_off(
     Notify the queue of those that are left.
     """
     session = waiter.who
-    room = sum(one.situation.room for one in claims if not one.found.task_ids) if waiter.available else 0
+    idle = [claim for claim in claims if claim.found.whole and not claim.found.task_ids]
+    room = sum(claim.situation.room for claim in idle) if waiter.available else 0
     chosen = [(task, asker) for task, asker in tasks if _can_have(session, task, ledger)][:room]
     if len(chosen) < len(tasks):
         ledger.wake_queue()

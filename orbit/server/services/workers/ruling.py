@@ -128,6 +128,7 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
         if standing_of(row).may_report:
             # The same report may already be stored as evidence from before the start. It counts now all the same.
             finished = await _finish(tx, ledger, one.command, row, one.report)
+            claim_step.announce_release(platform, scope.queue_id, row["concurrency_key"])
             counted.append(one)
             return finished
         if several:

@@ -1,4 +1,4 @@
-"""Search a worker's next tasks without a key, and its capabilities that have tasks with one. It takes no locks.
+"""Search a worker's next tasks. It takes no locks. `key_search` reads those with a concurrency key.
 
 `decide.backlog` explains how this stays cheap. While few tasks wait, a search is one statement, which the caller sends
 along with its own. In a backlog it takes several, but their result serves the claims of the next `Limits.node_poll_s`.
@@ -12,30 +12,43 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.server.decide.backlog import Candidate, Kind, Line
-from orbit.server.decide.dispatch import rank_of
-from orbit.server.records import claims as sql
+from orbit.server.records import searches as sql
+from orbit.server.services.workers import key_search
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.limits import Limits
-    from orbit.protocol.worker.frames import Capability
+    from orbit.server.platform import Platform
     from orbit.server.services.workers.instances import Session
 
 PAGE: Final = 32
 """The page for the handlers that are not looked up one by one."""
 
 
-class Found(NamedTuple):
-    """Tasks without a key, in order, and the capabilities that have due tasks with one.
+class Candidates(NamedTuple):
+    """Tasks in order, at most one for each key. `whole` is true if all tasks were searched.
 
-    `remembered` is true if the tasks are from an earlier search.
+    `remembered` is true if they are from an earlier search, so a new one may find others. The search has left out the
+    kinds that were `paused`.
     """
 
-    tasks: list[Candidate]
-    keyed: list[Capability]
+    task_ids: Sequence[str]
+    whole: bool = True
     remembered: bool = False
+    paused: frozenset[Kind] = frozenset()
+
+
+async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:
+    """Run a `Search` without a transaction. Raises the errors of `LanePool.read`. Safe to cancel."""
+
+    async def work(tx: Transaction) -> Candidates:
+        search = Search(platform.limits, session, count)
+        answers = await tx.together(*search.questions) if search.questions else []
+        return await search.finish(tx, answers, wanted)
+
+    return await platform.read(work)
 
 
 class Search:
@@ -52,18 +65,15 @@ class Search:
         self._plan = session.backlog.plan
         self.questions = [] if self._remembered() else self._questions()
 
-    async def finish(self, tx: Transaction, answers: Sequence[Answer], wanted: int) -> Found:
+    async def finish(self, tx: Transaction, answers: Sequence[Answer], wanted: int) -> Candidates:
         """Return the shortlist if it has `wanted` tasks. Otherwise, find at least the first `count`."""
         if not self._backlog.capabilities:  # all are paused
-            return Found([], [])
+            return Candidates([], paused=self.paused)
         if not self.questions:
             if len(tasks := self._remembered()) >= wanted:
-                return Found(tasks, [], remembered=True)
+                return Candidates([task.task_id for task in tasks], remembered=True, paused=self.paused)
             answers = await tx.together(*self._questions())
-        found = await self._search(tx, answers)
-        # Tasks with keys are in no line, so a shortlist could not tell when it is their turn.
-        self._backlog.shortlist.replace([] if found.keyed else found.tasks, self._begun)
-        return found
+        return await self._search(tx, answers)
 
     def _remembered(self) -> list[Candidate]:
         return self._backlog.shortlist.tasks(searched_after=self._begun - self._limits.node_poll_s)
@@ -79,25 +89,39 @@ class Search:
     def _survey(self, kinds: Sequence[Kind]) -> Asked:
         return sql.SURVEY, {"capabilities": sql.capabilities_text(kinds), "queue_id": self._session.queue_id}
 
-    async def _search(self, tx: Transaction, answers: Sequence[Answer]) -> Found:
+    async def _search(self, tx: Transaction, answers: Sequence[Answer]) -> Candidates:
         page, survey = await self._page_and_survey(tx, answers)
         if not page and not survey:
-            return Found([], [])
+            self._backlog.shortlist.replace([], self._begun)
+            self._session.key_walk.conclude((), found=False, whole=True)
+            return Candidates([], paused=self.paused)
         # All ranks are for one moment. Otherwise, a task that is read later could age past an older one.
         now = page[0].now if page else next(iter(survey.values())).now
         tasks = [
-            self._candidate((row.kind, row.priority), row.available_at, row.task_id, now)
+            self._backlog.candidate((row.kind, row.priority), row.available_at, row.task_id, now)
             for row in page
             if row.key is None
         ]
         size = max(self._count, self._backlog.shortlist.next_size)
-        lines = [(kind, priority) for kind, row in survey.items() for priority in row.priorities]
-        tasks = await self._first_of(tx, tasks, lines, size, now)
-        keyed: list[Kind] = []
-        if self._session.concurrency_keys:
-            keyed += [kind for kind, row in survey.items() if row.keys_due]
-            keyed += [row.kind for row in page if row.key is not None]
-        return Found(tasks, [self._backlog.capabilities[kind] for kind in dict.fromkeys(keyed)])
+        kinds = self._kinds_with_keys(page, survey)
+        keyed = await key_search.find(tx, self._session, self._backlog, kinds, count=size, now=now)
+        tasks = await self._first_of(tx, tasks + keyed.free, survey, size, now)
+        self._backlog.shortlist.replace(tasks, self._begun, self._awaited_keys(tasks, keyed.blocked, size))
+        whole = self._session.key_walk.conclude(kinds, found=bool(tasks), whole=keyed.whole)
+        return Candidates([task.task_id for task in tasks], whole, paused=self.paused)
+
+    def _kinds_with_keys(self, page: Sequence[sql.PageRow], survey: dict[Kind, sql.SurveyRow]) -> list[Kind]:
+        if not self._session.concurrency_keys:
+            return []
+        surveyed = {kind for kind, row in survey.items() if row.keys_due}
+        return sorted(surveyed | {row.kind for row in page if row.key is not None})
+
+    def _awaited_keys(self, tasks: Sequence[Candidate], blocked: Sequence[Candidate], size: int) -> set[str]:
+        """Return the keys of the blocked tasks that would otherwise be among the first."""
+        if not blocked:
+            return set()
+        first = set(self._backlog.turns.first(chain(tasks, blocked), size))
+        return {task.key for task in blocked if task.key and task in first}
 
     async def _page_and_survey(
         self, tx: Transaction, answers: Sequence[Answer]
@@ -112,29 +136,42 @@ class Search:
             surveyed = await tx.fetch(*self._survey(kinds))
         survey = {kinds[row.number]: row for row in map(sql.SurveyRow._make, surveyed)}
         if survey:
-            backlog.replan(kind for kind, row in survey.items() if row.priorities or row.keys_due is not None)
+            backlog.replan(kind for kind, row in survey.items() if row.is_busy)
         return [row for row in page if row.can_start and row.kind in backlog.capabilities], survey
 
     async def _first_of(
-        self, tx: Transaction, known: Sequence[Candidate], lines: Sequence[Line], size: int, now: datetime
+        self, tx: Transaction, known: Sequence[Candidate], survey: dict[Kind, sql.SurveyRow], size: int, now: datetime
     ) -> list[Candidate]:
-        """Return the first `size` of the `known` tasks and those of these lines.
+        """Return the first `size` of the `known` tasks and those of the surveyed lines.
 
-        The lines share a read of about twice as many tasks. If all that a line gave is among the first, it may have
-        more of them, and is read again. Few lines can be like that, so their share at least doubles each time.
+        If all that a line gave is among the first, it may have more of them, and is read again. Those lines share a
+        read of about twice `size` tasks. Few lines can be like that again, so their share at least doubles each time.
         """
-        read: dict[Line, list[Candidate]] = {}
-        depths: dict[Line, int] = {}
-        first = self._backlog.turns.first(known, size)
+        read = self._lines_of(survey, now)
+        depths = {line: len(tasks) for line, tasks in read.items()}
         depth = 0
-        while lines:
-            depth = min(size, max(2 * depth, 2 * size // len(lines) + 1))
-            read |= await self._read(tx, lines, depth, now)
-            depths |= dict.fromkeys(lines, depth)
+        while True:
             first = self._backlog.turns.first(chain(known, *read.values()), size)
             ahead = set(first[: size - 1])
             lines = [line for line, tasks in read.items() if len(tasks) == depths[line] and ahead.issuperset(tasks)]
-        return first
+            if not lines:
+                return first
+            depth = min(size, max(2 * depth, 2 * size // len(lines) + 1))
+            read |= await self._read(tx, lines, depth, now)
+            depths |= dict.fromkeys(lines, depth)
+
+    def _lines_of(self, survey: dict[Kind, sql.SurveyRow], now: datetime) -> dict[Line, list[Candidate]]:
+        """Return the lines that may have due tasks, each with its first task if the survey has read that."""
+        lines: dict[Line, list[Candidate]] = {}
+        for kind, row in survey.items():
+            if (head := row.head) is None or row.highest_priority is None:
+                continue
+            lowest, available_at, task_id = head
+            if available_at <= now:
+                lines[kind, lowest] = [self._backlog.candidate((kind, lowest), available_at, task_id, now)]
+            for priority in range(lowest + 1, row.highest_priority + 1):
+                lines[kind, priority] = []
+        return lines
 
     async def _read(
         self, tx: Transaction, lines: Sequence[Line], depth: int, now: datetime
@@ -142,10 +179,5 @@ class Search:
         parameters = {"lines": sql.lines_text(lines), "queue_id": self._session.queue_id}
         tasks: dict[Line, list[Candidate]] = {line: [] for line in lines}
         for number, available_at, task_id in await tx.fetch(sql.LINES, {**parameters, "first": depth, "now": now}):
-            tasks[lines[number]].append(self._candidate(lines[number], available_at, task_id, now))
+            tasks[lines[number]].append(self._backlog.candidate(lines[number], available_at, task_id, now))
         return tasks
-
-    def _candidate(self, line: Line, available_at: datetime, task_id: str, now: datetime) -> Candidate:
-        kind, priority = line
-        rank = rank_of(priority, available_at, now)
-        return Candidate(rank, available_at, task_id, priority=priority, group=self._backlog.groups[kind])

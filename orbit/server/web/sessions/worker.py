@@ -157,7 +157,7 @@ class Worker:
     async def _finish(self, message_id: str, report: Finish, reply: Reply) -> None:
         # A pusher that rests has found no task, so a search would only delay the report.
         may_find = (self._full or self._pushing.locked()) and not self._platform.draining.is_set()
-        needs_own_claim = self._session.key_walk.keys_wait or (self._carried is not None and self._carried.limited)
+        needs_own_claim = self._carried is not None and self._carried.limited
         claims = report.start_next and may_find and not needs_own_claim
         linger_s = self._linger_s(report.attempt) if claims else 0.0
         # A report that claims leaves no room for the pusher to fill.
@@ -377,7 +377,7 @@ class Worker:
     def _may_get_more(self) -> bool:
         """Whether new tasks can be assigned to the worker by the transactions that accept them."""
         known = self._carried
-        if known is None or known.closed or known.limited or self._session.key_walk.keys_wait:
+        if known is None or known.closed or known.limited:
             return False
         return known.room > 0 and self._has_room(known)
 

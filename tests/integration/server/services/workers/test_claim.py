@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -19,9 +20,10 @@ from orbit.protocol.worker.frames import Capability
 from orbit.server.decide.dispatch import AGE_S
 from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as claim_sql
+from orbit.server.records import searches as search_sql
 from orbit.server.records.layout import table_name
 from orbit.server.services import queues
-from orbit.server.services.workers import candidates, claim, situation
+from orbit.server.services.workers import claim, key_search, search, situation
 from orbit.server.services.workers.assignments import Next
 from tests.support.database import admin
 from tests.support.database.lanes import undone
@@ -408,7 +410,7 @@ async def test_every_key_has_its_turn_behind_more_tasks_than_a_look_reads(shop: 
         await shop.submit(concurrency_key=f"key-{number:02}")
     assert len(await (await shop.hire(concurrency_keys=True)).claim()) == 12
     for number in range(12):
-        await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=candidates.PAGE + 1, key=f"key-{number:02}")
+        await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=key_search.PAGE + 1, key=f"key-{number:02}")
     last = await shop.submit(concurrency_key="key-12")
     hand = await shop.hire(concurrency_keys=True, capacity=1)
 
@@ -600,10 +602,10 @@ NOW, TOMORROW = -1, 80_000
 
 async def rows_read(shop: Workshop, hand: Hand, found: list[str] | None = None) -> int:
     """How many rows and index entries the look for candidates reads, by the server's own count."""
-    await candidates.look(shop.platform, hand.session, 17, 17)  # the first look makes the plan
+    await search.look(shop.platform, hand.session, 17, 17)  # the first look makes the plan
     hand.session.backlog.shortlist.clear()
     pool = Counting(shop.platform)
-    look = await candidates.look(replace(shop.platform, pool=pool), hand.session, 17, 17)  # type: ignore[arg-type]  # - only reads
+    look = await search.look(replace(shop.platform, pool=pool), hand.session, 17, 17)  # type: ignore[arg-type]  # - only reads
     if found is not None:
         found += look.task_ids
     return pool.read_rows
@@ -672,7 +674,7 @@ async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Plat
     assert read[1_000] == read[2_000]
     # The survey and the task; for the keys the last one, two pages, and the permit of each of their tasks.
     assert read[2_000][1] <= 10 + 2
-    assert read[2_000][0] <= 12 + 2 + 3 * candidates.PAGE
+    assert read[2_000][0] <= 12 + 2 + 3 * key_search.PAGE
 
 
 async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platform, platform_dsn: DSN) -> None:
@@ -698,10 +700,10 @@ async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platf
 
 async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=1_000, key=None)
+    heads = search_sql.heads_text([(("text.normalize", "v1", "v1"), "key")])
     by_index: list[tuple[Statement, dict[str, Any]]] = [
-        (claim_sql.HEADS, {"capabilities": claim_sql.heads_text(TEXT, ["key"]), "queue_id": shop.queue_id}),
-        (claim_sql.STILL_WAITING, {"task_ids": [new_id(), new_id()]}),
-        (claim_sql.LOCK_TASKS, {"task_ids": [new_id(), new_id()], "queue_id": shop.queue_id}),
+        (search_sql.HEADS, {"capabilities": heads, "queue_id": shop.queue_id, "now": "2100-01-01"}),
+        (claim_sql.LOCK_TASKS, {"listed": json.dumps([new_id(), new_id()]), "queue_id": shop.queue_id, "count": 1}),
         (claim_sql.OPEN_IN_QUEUE, {"queue_id": shop.queue_id, "since": datetime(2026, 1, 1)}),  # noqa: DTZ001 - as the database gives times
         (attempt_sql.LOCK_BOTH, {"task_id": new_id(), "attempt_id": new_id()}),
         (attempt_sql.RECEIPT_OF_REPORT, {"attempt_id": new_id(), "report_sha256": "a" * 64}),
@@ -710,7 +712,7 @@ async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     ]
     for statement, parameters in by_index:
         plan = await explained(shop, statement, parameters)
-        large = {table_name("tasks"), table_name("attempts")}
+        large = {"task", table_name("tasks"), table_name("attempts")}
         scanned = [row for row in plan if row["type"] == "ALL" and row["table"] in large]
         assert scanned == [], statement.text
 

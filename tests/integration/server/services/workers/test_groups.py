@@ -189,7 +189,6 @@ async def test_an_end_that_is_too_late_for_a_claim_leaves_no_room(shop: Workshop
 
 
 async def test_a_claim_in_a_group_keeps_limits_and_keys(shop: Workshop) -> None:
-    """Such claims need further locks, so they run alone."""
     one, other = [await shop.hire(capacity=4, concurrency_keys=True) for _ in range(2)]
     for _ in range(3):
         await shop.submit(concurrency_key="same")

@@ -10,6 +10,7 @@ from orbit.mysql.transaction import Transaction
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
 from orbit.server.records import claims as claim_sql
+from orbit.server.records import searches as search_sql
 from orbit.server.records.layout import table_name
 from orbit.server.services.workers import ruling
 from orbit.server.services.workers.assignments import Next
@@ -35,6 +36,7 @@ FILL = (
     " {priority}, 'WAITING', 1, 0, 0, UTC_TIMESTAMP(6) + INTERVAL {seconds} SECOND + INTERVAL i MICROSECOND,"
     " UTC_TIMESTAMP(6) + INTERVAL 1 DAY, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6), 'key' FROM numbers WHERE i < :count"
 )
+LOCKS = claim_sql.LOCK_TASKS, claim_sql.LOCK_TASKS_ON_OCEANBASE
 ONE_KIND, SPREAD, IN_BURSTS = "100", "2 * MOD(CRC32(i), 100)", "2 * (i DIV 20)"
 
 
@@ -228,8 +230,8 @@ async def test_one_search_serves_many_claims_while_tasks_of_the_same_priority_ar
         assert await work_off(hand, 1) == [task_id]
         await shop.submit(handler="h100", priority=4)
 
-    assert statements.count(claim_sql.SURVEY) == 1
-    assert statements.count(claim_sql.LOCK_TASKS) == 25
+    assert statements.count(search_sql.SURVEY) == 1
+    assert sum(map(statements.count, LOCKS)) == 25
 
 
 async def test_a_claim_does_not_try_each_task_that_another_node_has_taken(shop, platform, statements):
@@ -241,7 +243,7 @@ async def test_a_claim_does_not_try_each_task_that_another_node_has_taken(shop, 
     statements.clear()
 
     assert await work_off(hand, 1) == [expected[8]]
-    assert statements.count(claim_sql.LOCK_TASKS) == 2
+    assert sum(map(statements.count, LOCKS)) == 1
 
 
 async def test_the_task_of_a_claim_that_is_rolled_back_stays_first(shop):
@@ -306,9 +308,9 @@ async def test_the_searches_read_their_indexes_in_order(shop):
 
     for count in (1, 500):
         ranges = [(f"h{one:03}", f"h{one:03}a") for one in range(count)]
-        assert await plan(*claim_sql.page(shop.queue_id, ranges, 32)) == [("range", "ix_tasks_dispatch", False)]
+        assert await plan(*search_sql.page(shop.queue_id, ranges, 32)) == [("range", "ix_tasks_dispatch", False)]
     by_line = ("ref", "ix_tasks_dispatch", False)
-    lines = {"lines": claim_sql.lines_text([(kind, 0)]), "first": 3, "now": "2100-01-01"}
-    assert await plan(claim_sql.LINES, queue | lines) == [by_line]
-    survey = await plan(claim_sql.SURVEY, queue | {"capabilities": claim_sql.capabilities_text([kind])})
+    lines = {"lines": search_sql.lines_text([(kind, 0)]), "first": 3, "now": "2100-01-01"}
+    assert await plan(search_sql.LINES, queue | lines) == [by_line]
+    survey = await plan(search_sql.SURVEY, queue | {"capabilities": search_sql.capabilities_text([kind])})
     assert sorted(survey) == [by_line, by_line, ("ref", "ix_tasks_turn", False)]
