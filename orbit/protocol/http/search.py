@@ -73,6 +73,7 @@ class FoundTask(Struct, frozen=True, kw_only=True, omit_defaults=True):
     call: CeleryCall | UnsetType = UNSET
     replaced: bool = False
     delivery: ResultDelivery | UnsetType = UNSET
+    concurrency_key: str | UnsetType = UNSET
 
 
 class FoundTasks(Page, frozen=True, kw_only=True):

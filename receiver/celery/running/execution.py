@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from celery import states
 from celery.app import trace
-from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded
+from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded
 
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import GaveWay
@@ -51,7 +51,8 @@ class Execution(Run):
             raise self._end_after(states.FAILURE, error) from error
         with self._following(key, context.task_id), self._passing_on(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
-        raise Withdrawn(REQUEUED)
+        # Without details, its history would say that it has paused for a deploy.
+        raise Withdrawn(REQUEUED, failures.details_of(Reject("it was sent without its concurrency key", requeue=True)))
 
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""

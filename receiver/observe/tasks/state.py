@@ -248,7 +248,9 @@ def _not_started(due_at: datetime, place: Place, facts: Facts, effect: Effect | 
         # In Orbit, a cancellation also takes it off the lists at once.
         actions = (Action.CANCEL,) if place is Place.ORBIT else ()
         return Status(state, place, due_at, "It is revoked, so a worker will drop it.", "", actions, effect)
-    detail = facts.obstacle or ("It waits for a free worker." if state is State.WAITING else "")
+    key = facts.run.concurrency_key if facts.run else None
+    awaited = f"its turn with the concurrency key {key}, or for a free worker" if key else "a free worker"
+    detail = facts.obstacle or (f"It waits for {awaited}." if state is State.WAITING else "")
     return Status(state, place, due_at, detail, "", (Action.CANCEL,), effect)
 
 

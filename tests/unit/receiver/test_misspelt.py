@@ -64,6 +64,11 @@ class Base(Task):
     exactlyonce = True
 
 
+class OwnLock(Task):
+    def concurrency_key(self):
+        return self.request.args[0]
+
+
 @pytest.mark.parametrize(
     ("options", "settings", "meant"),
     [
@@ -71,6 +76,10 @@ class Base(Task):
         ({"encrypted": "yes"}, {}, ["encrypted=True"]),
         ({"exactly_once": "false"}, {}, ["exactly_once=False"]),
         ({"base": Base}, {}, ["exactly_once"]),
+        ({"concurency_key": "account"}, {}, ["concurrency_key"]),
+        ({"base": OwnLock}, {}, ["staticmethod"]),
+        ({"concurrency_key": "account", "exactly_once": True}, {}, ["@once"]),
+        ({"concurrency_key": lambda: "account"}, {}, []),
         ({"transactionnal": False}, {}, ["transactional"]),
         ({}, {"receiver_encrypt_all": True}, ["RECEIVER_ENCRYPT_ALL"]),
         ({}, {"broker_transport_options": {"encrypted": True}}, ["RECEIVER_ENCRYPT_ALL"]),

@@ -116,6 +116,7 @@ async def _described(
     rows = named(task_reads.OUTLINE, await tx.fetch(task_reads.OUTLINES, {"task_ids": task_ids}))
     tasks = {one.task_id: one for one in await summaries(tx, rows)}
     available = {row["task_id"]: format_time(row["available_at"]) for row in rows}
+    concurrency_keys = {row["task_id"]: row["concurrency_key"] for row in rows}
     sent = await tx.fetch(sql.DELIVERIES, {"task_ids": task_ids, "subscription_id": subscription_id})
     deliveries = {row["task_id"]: shown(ResultDelivery, row) for row in named(sql.DELIVERY_COLUMNS, sent)}
     calls = await _calls(tx, task_ids)
@@ -132,6 +133,7 @@ async def _described(
             call=calls.get(task_id, UNSET),
             replaced=_is_ignored(tasks[task_id]) and runs.get(task_id, [task_id])[-1] != task_id,
             delivery=deliveries.get(task_id, UNSET),
+            concurrency_key=concurrency_keys[task_id] or UNSET,
         )
         for at, task_id in positions
         if task_id in tasks

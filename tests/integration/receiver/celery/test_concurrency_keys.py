@@ -1,14 +1,24 @@
 """The option `concurrency_key`: with which key a task runs, by whichever way it was sent."""
 
+import signal
 from asyncio import to_thread
+from secrets import token_urlsafe
 
 import pytest
 from celery import chord, group
 from celery.exceptions import Reject
+from sqlalchemy.orm import sessionmaker
 
+from orbit.mysql.dsn import DSN
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import ATTEMPT
+from receiver import once
+from tests.support.processes.waiting import until
+from tests.support.receiver import celery_keyed
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.library import engine_of
+from tests.support.receiver.process import ReceiverProcess
 
 # ruff: noqa: F811 - fixtures
 
@@ -112,6 +122,21 @@ async def test_a_task_that_cannot_have_its_key_never_runs(site):
 
 
 @pytest.mark.long
+async def test_the_function_gets_the_callers_arguments_despite_a_session_and_encryption(site, monkeypatch):
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", token_urlsafe(32) + "=")
+
+    @once(session=sessionmaker(engine_of(DSN.parse(site.shop.dsn))))
+    def work(self, session, account, region="eu"):
+        site.calls.append(held_key())
+
+    for function in (lambda region, account: f"{account}-{region}", lambda self, *args: "{}-{}".format(*args)):
+        task = site.task(work, bind=True, autoretry_for=(OSError,), encrypted=True, concurrency_key=function)
+        await send_by_name(site, task, 7, encrypted=True)
+        await site.ended(task.s(account=7))
+    assert site.calls == ["7-eu"] * 4
+
+
+@pytest.mark.long
 async def test_any_text_is_a_key_and_none_is_no_key(site):
     task = noting_task(site, concurrency_key=lambda account: account)
     texts = ["a@example.com", "é", "è", "a b", "a_b", "", "x" * 200, "x" * 201]
@@ -127,3 +152,35 @@ async def test_a_run_of_django_celery_beat_has_the_key_of_its_entry_or_header(si
     await site.ended(task.s().set(headers={"periodic_task_name": "nightly"}))
     await site.ended(task.s().set(headers={"periodic_task_name": "in the table", "concurrency_key": "header"}))
     assert site.calls == ["entry", "header"]
+
+
+@pytest.mark.long
+async def test_tasks_wait_for_their_key_until_its_holder_is_killed(embedded, monkeypatch, tmp_path):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
+    options = {"app": f"{celery_keyed.__name__}:app", "CELERY_KEYED": str(tmp_path), "ORBIT_LEASE": "10s"}
+    journal, names = tmp_path / "journal", ["first", "second", "third", "fourth"]
+    journal.touch()
+
+    async def command(*words):
+        async with ReceiverProcess(*words, variables=embedded.variables) as process:
+            return await process.ended()
+
+    async with embedded.working(**options) as holder:
+        await to_thread(celery_keyed.work.delay, 7, "holder", hangs=True)
+        await until(lambda: "holder" in journal.read_text())
+        async with embedded.working(**options):
+            for name in names:
+                await to_thread(celery_keyed.work.delay, 7, name)
+            await to_thread(celery_keyed.work.delay, 8, "other")
+            await until(lambda: "other" in journal.read_text())
+            code, status = await command("status")
+            assert (code, "Everything works" in status) == (0, True), status
+            assert (
+                "its turn with the concurrency key account-7"
+                in (await command("tasks", "--state", "waiting", "--json"))[1]
+            )
+            assert journal.read_text().split() == ["holder", "other"]
+
+            holder.send(signal.SIGKILL)
+            await until(lambda: set(names) <= set(journal.read_text().split()))
+    assert "overlap" not in journal.read_text()
