@@ -8,6 +8,9 @@ that has no result backend gets django-celery-results, and its samples say so.
 A large join is compared with one of a tenth of its size, so a ratio of 10 means that a member costs the same in both.
 Each gets a new worker, because a process keeps the memory that it has once needed. The peak is the largest proportional
 set size (PSS) of the worker with its children and its node, which is read twice a second.
+
+What a chain stores is the length of its values in all columns. Its samples also name the largest columns, and have the
+growth of the tables with their indexes, which is in whole pages.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.benchmarks.application import sender
 from bench.embedded import Embedded, running_embedded
-from bench.harness.meters import pss_mib
+from bench.harness.meters import column_bytes, pss_mib, table_bytes
 from bench.harness.project import OUR_BACKEND, THEIR_BACKEND, backend_facts, manage
 from bench.harness.rounds import Run, Sample, Side
 
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
 APP: Final = "bench.agents.flows:app"
 CHORD: Final = "a chord of 300"
 CHAIN: Final = "a step of a chain"
+STORED: Final = "a chain, 200 steps beside 20"
 JOINS: Final = {"after, 10,000 beside 1,000": "after", "a chord, 10,000 beside 1,000": "chord"}
 WARM_UP: Final = 16
 """So many tasks reach each child, and open the connections."""
@@ -50,6 +54,10 @@ def measure(run: Run) -> None:
                     run.compare(
                         case, *(Side(name, partial(_speed, *side, kind, tasks)) for name, side in sides.items())
                     )
+        if run.wants(STORED):
+            with _working(*ours, "chord"):
+                lengths = [factor * run.scaled(20, least=2) for factor in (10, 1)]
+                run.compare(STORED, *(Side(f"{steps} steps", partial(_stored, *ours, steps)) for steps in lengths))
         sizes = [factor * run.scaled(1_000) for factor in (10, 1)]
         for case, kind in JOINS.items():
             run.compare(case, *(Side(f"{size:,}", partial(_join, *ours, kind, size)) for size in sizes))
@@ -83,6 +91,16 @@ def _speed(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:
         {"statements": used.total() / tasks, "commits": used["commit"] / tasks}
         | backend_facts(system.environ["CELERY_RESULT_BACKEND"]),
     )
+
+
+def _stored(system: Embedded, producer: Agent, steps: int) -> Sample:
+    admin = system.server.admin.with_database(system.dsn.database)
+    tables, columns = table_bytes(admin, admin.database), column_bytes(admin)
+    speed = _speed(system, producer, "chain", steps)
+    tables, columns = table_bytes(admin, admin.database) - tables, column_bytes(admin) - columns
+    largest = {f"MB in {column}": size / 1e6 for column, size in columns.most_common(6)}
+    facts = {**speed.facts, "MB in tables": tables.total() / 1e6, **largest}
+    return Sample({"MB": columns.total() / 1e6}, speed.cpu_ms, facts)
 
 
 def _join(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:

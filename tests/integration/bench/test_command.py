@@ -120,7 +120,7 @@ def test_exactly_once_is_compared_with_a_plain_task():
 def test_flows_are_compared_with_django_celery_results_and_with_smaller_ones():
     # It fails unless each flow comes to its value.
     lines = bench("flows")
-    assert [line["reference_name"] for line in lines] == 2 * ["django-celery-results"] + 4 * ["10"]
+    assert [line["reference_name"] for line in lines] == 2 * ["django-celery-results"] + ["2 steps"] + 4 * ["10"]
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
 
 
