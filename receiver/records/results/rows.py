@@ -32,8 +32,9 @@ COPY_S: Final = 3600
 PIECE_BYTES: Final = 256 * 1024
 UNUSED_PIECES_S: Final = 30 * 24 * 3600
 """So long do pieces wait for the end that refers to them. A worker may have died before its report."""
-_REPLACED_PIECES_S: Final = 3600
-"""Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced."""
+_REPLACED_PIECES_S: Final = 60
+"""Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced.
+The next state cannot delete them itself, because a reader asks for them only after it has read their state."""
 
 _PIECES: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 

@@ -37,8 +37,9 @@ LOCK_DUE: Final = sql(
     f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
+_IS_PROGRESS: Final = f"part = '{TASK}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
-    f"SELECT result_id, {_REFERENCE} FROM {_BY_KEY} WHERE result_id IN ($ids)"
+    f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_BY_KEY} WHERE result_id IN ($ids)"
     f" AND (part IN ('{TASK}', '{GROUP}') OR LEFT(part, {len(COPY)}) = '{COPY}')"
 )
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")

@@ -1,11 +1,12 @@
 """Delete the expired rows of Celery's result backend, whatever the retention is.
 
-| a row whose `due_at` has come                | what happens                            |
-| -------------------------------------------- | --------------------------------------- |
-| has not expired                              | it is due when it expires               |
-| is of a member of a chord that is not closed | it is due again after `CHORD_AGAIN_S`   |
-| is a piece to which its id refers            | it is due again after `UNUSED_PIECES_S` |
-| any other                                    | it goes, and then its pieces            |
+| a row whose `due_at` has come                | what happens                             |
+| -------------------------------------------- | ---------------------------------------- |
+| has not expired                              | it is due when it expires                |
+| is of a member of a chord that is not closed | it is due again after `CHORD_AGAIN_S`    |
+| is a piece of a task's current progress      | it is due again after `PROGRESS_AGAIN_S` |
+| is another piece to which its id refers      | it is due again after `UNUSED_PIECES_S`  |
+| any other                                    | it goes, and then its pieces             |
 
 Rows are locked without waiting, and each is changed by its whole primary key.
 """
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 PAGE: Final = 200
 CHORD_AGAIN_S: Final = 3600
 """So soon after its chord has closed does an expired value go."""
+PROGRESS_AGAIN_S: Final = 3600
+"""Progress will be replaced. But each postponement writes its pieces into the binary log, so it is not shorter."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
@@ -67,9 +70,7 @@ async def _decide(ids: list[str], part: str, tx: Transaction) -> list[tuple[str,
         if not has_expired:
             writes.append((statements.UNTIL_EXPIRY, this))
         elif result_id in needed:
-            writes.append(
-                (statements.POSTPONE, {**this, "seconds": CHORD_AGAIN_S if _is_outcome(part) else UNUSED_PIECES_S})
-            )
+            writes.append((statements.POSTPONE, {**this, "seconds": needed[result_id]}))
         else:
             writes.append((statements.DELETE, this))
             if not part.startswith(COPY):  # a copy shares its pieces with the task's state, which may stay longer
@@ -83,14 +84,15 @@ def _is_outcome(part: str) -> bool:
     return part == TASK or part.startswith(COPY)
 
 
-async def _needed_among(tx: Transaction, ids: list[str], part: str) -> set[str]:
+async def _needed_among(tx: Transaction, ids: list[str], part: str) -> dict[str, int]:
+    """Return the ids whose rows must stay, each with the seconds until it is due again."""
     if part == GROUP:
-        return set()
+        return {}
     if _is_outcome(part):
-        return {result_id for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
+        return {result_id: CHORD_AGAIN_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
     return {
-        result_id
-        for result_id, content in await tx.fetch(statements.REFERENCES, {"ids": ids})
+        result_id: PROGRESS_AGAIN_S if is_progress else UNUSED_PIECES_S
+        for result_id, content, is_progress in await tx.fetch(statements.REFERENCES, {"ids": ids})
         if part in parts_in(content)
     }
 

@@ -34,8 +34,8 @@ class Results:
             pass
         return result
 
-    async def age(self, days):
-        ago = f"- INTERVAL {days} DAY"
+    async def age(self, count, unit="DAY"):
+        ago = f"- INTERVAL {count} {unit}"
         await self.sql(f"UPDATE receiver_results SET expires_at = expires_at {ago}, due_at = due_at {ago}")
 
     async def left(self, days=0):
@@ -98,6 +98,23 @@ async def test_pieces_stay_as_long_as_their_row_and_go_in_small_transactions(res
     assert (len(await to_thread(result.get, timeout=0)), max(sizes) < 1.1 * MIB) == (2 * MIB, True)
     await to_thread(result.forget)
     assert await results.left() == set()
+
+
+async def test_large_progress_goes_soon_after_it_was_replaced(results):
+    async def copies_after(minutes):
+        await results.age(minutes, "MINUTE")
+        await results.left()
+        (row,) = await results.sql("SELECT SUM(LENGTH(content)) AS size FROM receiver_results")
+        return row["size"] // MIB
+
+    for letter in "abc":
+        await to_thread(echo.update_state, "busy", "PROGRESS", letter * MIB)
+    assert await copies_after(0) == 3, "a reader may be about to ask for the pieces"
+    assert await copies_after(2) == 1
+    assert await copies_after(61) == 1
+    assert await to_thread(lambda: echo.AsyncResult("busy").info) == "c" * MIB
+    await results.run(echo.s(1).set(task_id="busy"))
+    assert await copies_after(61) == 0
 
 
 async def test_a_message_that_was_written_beforehand_waits_for_its_task(results, variables):
