@@ -19,6 +19,7 @@ SECRET = "only for those with the key"
 # For each kind of flow: what its steps note in the first queue, what they note afterwards, and Celery's result.
 FLOWS = {
     "chain": ([1], [2, 3], ["SUCCESS", 4]),
+    "long chain": ([1], [*range(2, 15)], ["SUCCESS", 15]),
     "bodies": ([1], [2, 3], ["SUCCESS", 4]),
     "links": ([1], [2, 3, 10], ["SUCCESS", 2]),
     "retry": ([], [1], ["SUCCESS", 2]),
@@ -209,5 +210,7 @@ def test_a_replay_of_the_releases_results_sends_no_step_again(release, mysql, tm
 
         assert query(shop.platform, tasks) == before
         bodies = [f"{batch}, {step}" for batch in ("plain", SECRET) for step in ("bodies: 1", "bodies: 2", "chord: 20")]
+        bodies.append("plain, long chain: 3")
         assert sorted(name for (name,) in query(shop.inbox, "SELECT name FROM runs")) == sorted(bodies)
+        assert "other arguments" not in shop.run("receiver", "status")
         assert_results(shop, TODAY, sent)

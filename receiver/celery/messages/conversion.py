@@ -20,6 +20,7 @@ from msgspec import Raw
 
 from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
+from orbit.protocol.limits import Limits
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.once import is_wholly_once
@@ -54,6 +55,9 @@ MAPS: Final = ("celery.map", "celery.starmap")
 MESSAGE_BYTES: Final = 16 * 1024 * 1024
 _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
+_PAYLOAD_BYTES: Final = Limits().payload_bytes
+_MANY_STEPS: Final = 10
+"""With fewer steps after it, compression would save little of a message, which a person could then no longer read."""
 _ATTEMPTS: Final = 10
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
@@ -159,7 +163,21 @@ def submission(celery: Any, message: Message) -> Submission:
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
         exactly_once.check_fits(made.handler, body_mark(message, commits_end=_has_backend(celery)), made.payload)
-    return made
+    return _compressed_if_long(made, message) if step_key else made
+
+
+def _compressed_if_long(step: Submission, message: Message) -> Submission:
+    """Each step carries all later ones, and six tables have its payload. So compress it if many steps follow.
+
+    Nothing else of the task changes, so a replay recognises it in either form. That is why a large message stays as it
+    is, with the handler `LARGE`. So does an encrypted one, whose length would otherwise tell something of its content.
+    """
+    if ENCRYPTED in message or len(step.payload) > _PAYLOAD_BYTES:
+        return step
+    message = envelope.without_defaults(message)
+    if not envelope.may_have_steps(message) or len(set(steps.ids_in(_own_payload(message)[2]))) < _MANY_STEPS:
+        return step
+    return step._replace(payload=min(step.payload, _payload_of(envelope.compressed(message)), key=len))
 
 
 def concurrency_key_of(celery: Any, message: Message) -> str | None:
@@ -283,8 +301,12 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
     stored = encrypted.stored(message)
     version = version_of(message["queue"]) if shared_name else "v1"
     common["version"] = version_with(encrypted.key_id_for(stored), version)
-    payload = Raw(json.dumps(stored, separators=(",", ":")).encode())
+    payload = _payload_of(stored)
     return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
+
+
+def _payload_of(stored: Message) -> Raw:
+    return Raw(json.dumps(stored, separators=(",", ":")).encode())
 
 
 def _lasting_part(message: Message) -> str:

@@ -7,7 +7,10 @@ properties. Waiting tasks rely on these defaults, so they may never change.
 
 from __future__ import annotations
 
+from base64 import b64decode, b64encode
 from typing import Any, Final, TypeAlias
+
+from kombu.compression import compress
 
 Message: TypeAlias = dict[str, Any]
 
@@ -59,6 +62,20 @@ def without_defaults(message: Message) -> Message:
 def with_defaults(message: Message) -> Message:
     """Return a stored message as Celery has sent it, with a copy of its headers."""
     return _replace_steps(message, _EMPTY_STEPS, _NULL_STEPS) | {"headers": _DEFAULT_HEADERS | message["headers"]}
+
+
+def compressed(message: Message) -> Message:
+    """Return a message as Celery sends it with `compression="zlib"`, which the workers of every release can read."""
+    is_binary = message["properties"]["body_encoding"] == "base64"
+    # The decoder of another text format would get bytes instead of its text.
+    if message["headers"].get("compression") or not (is_binary or message["content-type"] == "application/json"):
+        return message
+    body, method = compress(b64decode(message["body"]) if is_binary else message["body"], "zlib")
+    return message | {
+        "body": b64encode(body).decode(),
+        "headers": message["headers"] | {"compression": method},
+        "properties": message["properties"] | {"body_encoding": "base64"},
+    }
 
 
 def may_have_steps(message: Message) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+import zlib
 from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -40,6 +41,10 @@ _SEARCHABLE_TYPES: Final = frozenset(
 )
 _SEARCHABLE_ID: Final = re.compile(r"[\w.:-]+")
 """No serializer escapes these characters."""
+_ZLIB: Final = "application/x-gzip"
+"""kombu's name for the compression that the steps of a long chain have."""
+_DECOMPRESSED_BYTES: Final = 1024 * 1024
+"""A few bytes can expand to any size. This is more than a step has that a worker compresses."""
 
 _PARTS: Final = named(READ_PARTS)
 
@@ -53,7 +58,7 @@ class Chord(NamedTuple):
 
 
 class Searched(NamedTuple):
-    """The `text` of a message. It has all that the message says if it `is_whole`, unlike a compressed one."""
+    """The `text` of a message. It has all that the message says if it `is_whole`, unlike one in bzip2."""
 
     text: bytes
     is_whole: bool
@@ -79,14 +84,28 @@ def is_searchable(group_id: str) -> bool:
 def searched(message: Mapping[str, Any]) -> Searched:
     """Decode a stored message of Celery as far as that runs no code. No I/O. Raises what a malformed one leads to."""
     text, types = json.dumps(message).encode(), []
+    compression = message["headers"].get("compression")
     if message.get("content-type"):
         types.append(message["content-type"])
-        text += b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else b""
+        body = b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else b""
+        if compression == _ZLIB and (plain := _decompressed(body)) is not None:
+            body, compression = plain, None
+        text += body
     if callback := message.get("end", {}).get("callback"):
         types.append(callback["type"])
         text += b64decode(callback["value"])
-    is_whole = _SEARCHABLE_TYPES.issuperset(types) and not message["headers"].get("compression")
+    is_whole = _SEARCHABLE_TYPES.issuperset(types) and not compression
     return Searched(text, is_whole, datetime.fromtimestamp(message.get("sent_at", 0), UTC).replace(tzinfo=None))
+
+
+def _decompressed(body: bytes) -> bytes | None:
+    """Return None for a body that is damaged or too large."""
+    stream = zlib.decompressobj()
+    try:
+        plain = stream.decompress(body, _DECOMPRESSED_BYTES)
+    except zlib.error:
+        return None
+    return plain if stream.eof else None
 
 
 async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord]) -> set[Chord]:

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from uuid import uuid4
 
-from celery import Celery, chord, group
+from celery import Celery, chain, chord, group
 from kombu import Queue
 from sqlalchemy import NullPool, create_engine, text
 
@@ -116,6 +116,10 @@ def canvas(kind, flow):
 
     return {
         "chain": step(1) | later(step()) | step(),
+        # From 0.8.0 on, a step is compressed if ten others follow it.
+        "long chain": chain(
+            step(1), later(retries.s()), step(), credit.s(flow=flow), later(step()), *(step() for _ in range(10))
+        ),
         "bodies": credit.s(1, flow=flow) | later(credit.s(flow=flow)) | step(),
         "links": step(1).set(link=[later(step()).set(link=[step()]), later(add.si(10, flow))]),
         "retry": retries.s(1) | step(),

@@ -162,7 +162,7 @@ LATE_MEMBERS = {
     "member": lambda late: late(echo.s(2)),
     "first step": lambda late: late(echo.s(2)) | add.s(1),
     "large first step": lambda late: late(echo.s("x" * 300_000)) | add.s("y"),
-    "compressed first step": lambda late: late(echo.s(2).set(compression="zlib")) | add.s(1),
+    "compressed first step": lambda late: late(echo.s(2).set(compression="bzip2")) | add.s(1),
     "pickled first step": lambda late: late(echo.s(2).set(serializer="pickle")) | add.s(1),
     "member of an inner chord": lambda late: chord([late(echo.s(2)), late(echo.s(3))], gather.s()),
 }
