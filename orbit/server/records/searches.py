@@ -201,12 +201,12 @@ class KeyRow(NamedTuple):
 
 
 _KEY_PAGE: Final = f"""
-    (SELECT %s AS number, %s AS group_number, task_id, concurrency_key, priority, available_at, start_before, key_turn
+     SELECT %s AS number, %s AS group_number, task_id, concurrency_key, priority, available_at, start_before, key_turn
        FROM {tasks} FORCE INDEX (ix_tasks_turn)
       WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
         AND key_turn > %s AND key_turn < {_DELAYED}
       ORDER BY key_turn, task_id
-      LIMIT %s)"""
+      LIMIT %s"""
 _KEY_ROW: Final = "number, task_id, concurrency_key, priority, available_at"
 
 
@@ -214,8 +214,10 @@ def key_pages(
     queue_id: str, pages: Sequence[KeyPage], count: int, now: datetime
 ) -> tuple[Statement, dict[str, str | int | datetime]]:
     """Return the query for each group's first `count` tasks whose keys are free, and as many that are next in line."""
+    # OceanBase refuses two pairs of parentheses around a single query.
+    union = " UNION ALL ".join([f"({_KEY_PAGE})"] * len(pages)) if len(pages) > 1 else _KEY_PAGE
     text = f"""
-        WITH page AS ({" UNION ALL ".join([_KEY_PAGE] * len(pages))}),
+        WITH page AS ({union}),
              due AS (
              SELECT page.*,
                     LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, %s) DIV {AGE_S}) AS aged
