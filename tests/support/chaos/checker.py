@@ -160,7 +160,7 @@ def only_whole_transactions_are_committed(history: History) -> Iterator[str]:
                     yield f"thread {entry.thread_id}: COMMIT was sent without a transaction"
                 if entry.in_transaction is False:
                     statements, changes, failed = 0, False, False
-                statements += 1
+                statements += 2 if entry.command == "MULTI" else 1  # such a text has at least two
                 changes = changes or entry.command != "SELECT"
             elif entry.point is Point.ERROR:
                 failed = True
