@@ -81,6 +81,12 @@ def test_children_are_compared_with_threads_a_pool_and_a_task_that_is_alone():
     assert all(line["subject"] > 0 for line in lines)
 
 
+def test_round_trips_are_counted_for_a_start_and_a_step():
+    start, step = bench("trips")
+    assert (start["case"], step["case"]) == ("a start", "a step of a chain")
+    assert step["subject"] > 0
+
+
 def test_a_commit_gets_the_agents_of_a_newer_benchmark():
     (line,) = bench("threads", "--against=5107209d")
     assert line["reference_name"].startswith("threads at 5107209")
