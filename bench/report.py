@@ -44,7 +44,7 @@ LOAD: Final = (
 DISTANCE_BEGIN: Final = "<!-- distance, made by python -m bench.report -->\n"
 DISTANCE: Final = {
     **{f"{workers}, 1 kind": "1 worker, 1 kind" for workers in ("1 worker", "4 workers", "8 workers")},
-    **{f"{workers}, 20 kinds": "1 worker, 20 kinds" for workers in ("1 worker", "8 workers")},
+    "20 kinds": None,
     "keys": None,
     "slowed down": None,
     "4 consumers": None,

@@ -10,7 +10,8 @@ first fifth, during which idle workers notice the backlog. The statements are al
 stored and acknowledged. A round fails unless each task has run once and has its stored result.
 
 With keys, each tenth task has one of five concurrency keys. "Slowed down" makes the delay and the tasks three times as
-long, which leaves CPU time free. What a worker does at rest then adds more statements to each task.
+long, which leaves CPU time free, and halves the backlog. What a worker does at intervals then adds more statements to
+each task.
 
 The consumers share one subscription and one node of a separate Orbit. Their handler inserts one row for each result,
 or with "batches" all rows of a group at once. The time lasts from the first delivery of a backlog to its last commit.
@@ -104,7 +105,7 @@ class _Workers:
 
     def side(self, name: str, *, kinds: int = KINDS, keys: int = 0, slower: int = 1) -> Side:
         """These workers with one sort of backlog."""
-        turns = self._run.scaled(TASKS_FOR_A_SLOT if slower == 1 else TASKS_FOR_A_SLOT * 3 // 4, least=2)
+        turns = self._run.scaled(TASKS_FOR_A_SLOT if slower == 1 else TASKS_FOR_A_SLOT // 2, least=2)
         return Side(name, lambda: self._work(self._running, turns, kinds=kinds, keys=keys, slower=slower))
 
     def _work(self, running: _Running, turns: int, *, kinds: int, keys: int, slower: int) -> Sample:
@@ -146,7 +147,7 @@ class _Workers:
 def measure(run: Run) -> None:
     """Compare workers with django-tasks-db and with each other, and then four consumers with one."""
     _compare_workers(run)
-    for case, handler, events in (("4 consumers", "on_result", 800), ("4 consumers, batches", "batches", 4000)):
+    for case, handler, events in (("4 consumers", "on_result", 500), ("4 consumers, batches", "batches", 4000)):
         with ExitStack() as stack:
             each = run.scaled(events, least=8)
             run.compare(case, *(consumers(run, stack, count, handler, count * each) for count in (4, 1)))
@@ -169,6 +170,7 @@ def _compare_workers(run: Run) -> None:
         with ExitStack() as stack:
             beside_tasks_db("4 workers", _Workers(run, stack, proxy, ours, 4), 4)
         beside_tasks_db("8 workers", eight, 8)
+        run.compare(f"{KINDS} kinds", eight.side("8 workers"), single.side("1 worker"))
         run.compare("keys", eight.side("with keys", keys=KEYS), eight.side("without"))
         slow = eight.side("8 workers", slower=SLOWER)
         run.compare("slowed down", slow, single.side("1 worker", slower=SLOWER))

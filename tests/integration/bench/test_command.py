@@ -166,3 +166,11 @@ def test_idle_counts_the_statements_of_embedded_workers():
     embedded = [line for line in bench("idle") if line["subject_name"] == "each worker"]
     assert [line["case"] for line in embedded] == [f"embedded, {workers} at rest" for workers in (1, 2, 4)]
     assert all(line["subject"] > 0 for line in embedded)
+
+
+@pytest.mark.timeout(600)  # it sets up four systems
+def test_distance_has_the_rates_and_statements_of_workers_and_consumers():
+    # It fails unless each task has run once, and each result is stored once.
+    lines = bench("distance", "--cases=1 worker, 20 kinds; 4 consumers")
+    assert [line["unit"] for line in lines] == ["tasks/s", "statements", "events/s", "statements"]
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
