@@ -212,6 +212,7 @@ def ours(
         for _ in range(workers):
             stack.enter_context(system.worker(APP))
         cursor = stack.enter_context(admin_cursor(system.server.admin.with_database(system.dsn.database)))
+        cursor.execute("SET SESSION wait_timeout = 3600")  # it is idle while the other side starts and is measured
         finished = partial(_finds, cursor, _FINISHED if backend in {None, THEIR_BACKEND} else _FINISHED + _HAS_VALUES)
         yield Running(system, producer, finished, partial(_usage, cursor, system.dsn.user), backend)
 
