@@ -125,6 +125,7 @@ class GroupCommit:
         budget_s: float,
         alone: Alone[V] | None = None,
         linger_s: float = 0.0,
+        patience_s: float = 0.0,
     ) -> V:
         """Run a command with `work`, together with others of the same `work` and `scope`. Return its verdict.
 
@@ -132,7 +133,7 @@ class GroupCommit:
         that the command adds to the statements. `budget_s` is its time limit in seconds, including the wait. `alone`
         handles the command if it is the only one, or if its group failed. Without `alone`, `work` does this too, and
         repeats it after a lost race or connection. For `linger_s`, the command waits for others, unless one of them is
-        in a hurry.
+        in a hurry. With `patience_s`, the next group waits longer than usual for this command's group (rule 7).
 
         Raises the command's verdict if it is an exception, NotCommitted and CommitUnconfirmed. Cancelling one caller
         does not affect the others. A command that still waits is then removed. If it is in progress, its outcome is
@@ -145,7 +146,7 @@ class GroupCommit:
         deadline = now + budget_s
         await self._enter(deadline)
         verdict: asyncio.Future[V] = loop.create_future()
-        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, linger_s)
+        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, linger_s, patience_s)
         try:
             self._join(work, scope, waiting)
             return await waiting.verdict
@@ -245,7 +246,8 @@ class GroupCommit:
                     break
                 line.under_way += 1
                 line.committing = True
-                timer = loop.call_later(0 if self._enough(line) else self._limits.patience_s, pass_on)
+                patience_s = max(self._limits.patience_s, *(command.patience_s for command in group))
+                timer = loop.call_later(0 if self._enough(line) else patience_s, pass_on)
                 try:
                     await self._commit(work, scope, line, group)
                 finally:

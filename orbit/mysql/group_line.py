@@ -38,6 +38,7 @@ class Waiting(Generic[C, V]):
     verdict: asyncio.Future[V]
     alone: Alone[V] | None
     linger_s: float = 0.0
+    patience_s: float = 0.0
     begun: bool = False
 
 

@@ -271,6 +271,19 @@ async def test_a_slow_group_does_not_hold_up_the_next_one() -> None:
     assert pool.committed[-1] == [2], "a key under way is still waited for"
 
 
+async def test_a_command_can_make_the_next_group_wait_longer() -> None:
+    pool = Pool(held=True)
+    commits = groups(pool, patience_s=0)
+    first = asyncio.create_task(commits.run(echo, "q", 1, budget_s=SOON, patience_s=SOON))
+    await pool.entered.acquire()
+    second = await begin(commits, [2])
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert pool.entered.locked()
+    pool.open.set()
+    assert await asyncio.gather(first, *second) == ["q:1", "q:2"]
+
+
 async def test_full_groups_run_side_by_side_up_to_a_limit() -> None:
     pool = Pool(held=True)
     commits = groups(pool, commands=2, parallel=2)

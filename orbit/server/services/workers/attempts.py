@@ -26,6 +26,11 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.instances import Session
 
 _DUPLICATE_KEY = 1062
+CLAIM_PATIENCE_S = 0.5
+"""How long the next group waits for a report that claims, which takes several round trips to a distant server.
+
+A report that overtook it would find its worker's row locked. Its next task would then need two more transactions.
+"""
 
 
 async def start(platform: Platform, session: Session, message_id: str, attempt: Attempt) -> CommandResult:
@@ -102,6 +107,7 @@ async def _in_group(platform: Platform, asked: Asked, linger_s: float = 0.0) -> 
                 # The result is written three times: to the task, the attempt and the event.
                 size=size,
                 linger_s=linger_s,
+                patience_s=CLAIM_PATIENCE_S if asked.claims else 0.0,
                 budget_s=platform.limits.transaction_s,
             )
         except NotCommitted as error:
