@@ -19,7 +19,7 @@ from orbit.server.records import searches as sql
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.server.services.workers.instances import Session
 
 PAGE: Final = 64
@@ -35,53 +35,70 @@ class Keyed:
     whole: bool = True
 
 
-async def find(
-    tx: Transaction, session: Session, backlog: Backlog, kinds: Sequence[Kind], *, count: int, now: datetime
-) -> Keyed:
-    """Continue the session's walk, and find the first `count` tasks of each group. Safe to cancel."""
-    if not kinds:
-        return Keyed()
-    walk = session.key_walk
-    budgets = dict.fromkeys(kinds, PAGE * max(1, PAGES // len(kinds)))
-    rows: list[tuple[Kind, sql.KeyRow]] = []
-    from_start: set[Kind] = set()
-    unfinished = list(kinds)
-    while pages := [_next_page(walk, backlog, kind, budgets[kind]) for kind in unfinished if budgets[kind] > 0]:
-        answer = [sql.KeyRow(*row) for row in await tx.fetch(*sql.key_pages(session.queue_id, pages, count, now))]
-        rows += [(pages[row.number].kind, row) for row in answer if row.in_page in (0, pages[row.number].size)]
-        ends = {row.number: row for row in answer if row.in_page}
+class KeySearch:
+    """Continues the session's walk, and finds the first `count` tasks of each group. Safe to cancel."""
+
+    def __init__(self, session: Session, backlog: Backlog, kinds: Sequence[Kind], count: int, now: datetime) -> None:
+        self._session = session
+        self._backlog = backlog
+        self._count = count
+        self._now = now
+        self._budgets = {kind: PAGE * max(1, PAGES // len(kinds)) for kind in kinds}
+        self._rows: list[tuple[Kind, sql.KeyRow]] = []
+        self._from_start: set[Kind] = set()
+        self._unfinished = list(kinds)
+
+    async def read_with(self, tx: Transaction, *others: Asked) -> list[Answer]:
+        """Read the next pages, if any are left, in one round trip with other statements. Return their answers."""
+        if not (pages := self._next_pages()):
+            return await tx.together(*others)
+        own, *answers = await tx.together(sql.key_pages(self._session.queue_id, pages, self._count, self._now), *others)
+        rows = [sql.KeyRow(*row) for row in own.rows]
+        # The last task of a page only matters if the page is full, and so may have cut off the line of its key.
+        self._rows += [(pages[row.number].kind, row) for row in rows if row.in_page in (0, pages[row.number].size)]
+        ends = {row.number: row for row in rows if row.in_page}
+        walk = self._session.key_walk
         for number, page in enumerate(pages):
             end = ends.get(number)
             _advance(walk, page, end)
-            budgets[page.kind] -= max(PAGE, end.in_page if end else 0)
+            self._budgets[page.kind] -= max(PAGE, end.in_page if end else 0)
             if not page.after:
-                from_start.add(page.kind)
-            if page.kind in from_start and page.kind not in walk.after:
-                unfinished.remove(page.kind)
+                self._from_start.add(page.kind)
+            if page.kind in self._from_start and page.kind not in walk.after:
+                self._unfinished.remove(page.kind)
+        return answers
 
-    found = Keyed(whole=not unfinished)
-    tasks: set[Candidate] = set()
-    incomplete: set[tuple[Kind, str]] = set()
-    for kind, row in rows:
-        task = backlog.candidate((kind, row.priority), row.available_at, row.task_id, now, row.key)
-        if row.ahead:
-            found.blocked.append(task)
-        elif row.last_turn is not None or kind in unfinished:
-            # The pages need not have the first task of this key.
-            incomplete.add((kind, row.key))
-        else:
-            tasks.add(task)
-    tasks.update(await _heads(tx, session.queue_id, backlog, list(incomplete), now))
-    keys: set[str | None] = set()
-    for task in in_order(tasks):
-        (found.blocked if task.key in keys else found.free).append(task)
-        keys.add(task.key)
-    return found
+    async def finish(self, tx: Transaction) -> Keyed:
+        """Read the remaining pages, and return what all have found."""
+        while self._next_pages():
+            await self.read_with(tx)
+        backlog, now = self._backlog, self._now
+        found = Keyed(whole=not self._unfinished)
+        tasks: set[Candidate] = set()
+        incomplete: set[tuple[Kind, str]] = set()
+        for kind, row in self._rows:
+            task = backlog.candidate((kind, row.priority), row.available_at, row.task_id, now, row.key)
+            if row.ahead:
+                found.blocked.append(task)
+            elif row.last_turn is not None or kind in self._unfinished:
+                # The pages need not have the first task of this key.
+                incomplete.add((kind, row.key))
+            else:
+                tasks.add(task)
+        tasks.update(await _heads(tx, self._session.queue_id, backlog, list(incomplete), now))
+        keys: set[str | None] = set()
+        for task in in_order(tasks):
+            (found.blocked if task.key in keys else found.free).append(task)
+            keys.add(task.key)
+        return found
 
-
-def _next_page(walk: KeyWalk, backlog: Backlog, kind: Kind, budget: int) -> sql.KeyPage:
-    size = budget if kind in walk.many_keys else PAGE
-    return sql.KeyPage(kind, backlog.groups[kind], walk.after.get(kind, ""), size)
+    def _next_pages(self) -> list[sql.KeyPage]:
+        walk, pages = self._session.key_walk, []
+        for kind in self._unfinished:
+            if (budget := self._budgets[kind]) > 0:
+                size = budget if kind in walk.many_keys else PAGE
+                pages.append(sql.KeyPage(kind, self._backlog.groups[kind], walk.after.get(kind, ""), size))
+        return pages
 
 
 def _advance(walk: KeyWalk, page: sql.KeyPage, end: sql.KeyRow | None) -> None:

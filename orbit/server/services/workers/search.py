@@ -7,13 +7,14 @@ along with its own. In a backlog it takes several, but their result serves the c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit.server.decide.backlog import Candidate, Kind, Line
 from orbit.server.records import searches as sql
-from orbit.server.services.workers import key_search
+from orbit.server.services.workers.key_search import KeySearch
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.services.workers.instances import Session
+
+Send: TypeAlias = "Callable[[Asked], Awaitable[list[Answer]]]"
 
 PAGE: Final = 32
 """The page for the handlers that are not looked up one by one."""
@@ -104,8 +107,11 @@ class Search:
         ]
         size = max(self._count, self._backlog.shortlist.next_size)
         kinds = self._kinds_with_keys(page, survey)
-        keyed = await key_search.find(tx, self._session, self._backlog, kinds, count=size, now=now)
-        tasks = await self._first_of(tx, tasks + keyed.free, survey, size, now)
+        keys = KeySearch(self._session, self._backlog, kinds, size, now)
+        tasks = await self._first_of(partial(keys.read_with, tx), tasks, survey, size, now)
+        keyed = await keys.finish(tx)
+        if keyed.free:
+            tasks = self._backlog.turns.first(tasks + keyed.free, size)
         self._backlog.shortlist.replace(tasks, self._begun, self._awaited_keys(tasks, keyed.blocked, size))
         whole = self._session.key_walk.conclude(kinds, found=bool(tasks), whole=keyed.whole)
         return Candidates([task.task_id for task in tasks], whole, paused=self.paused)
@@ -140,7 +146,7 @@ class Search:
         return [row for row in page if row.can_start and row.kind in backlog.capabilities], survey
 
     async def _first_of(
-        self, tx: Transaction, known: Sequence[Candidate], survey: dict[Kind, sql.SurveyRow], size: int, now: datetime
+        self, send: Send, known: Sequence[Candidate], survey: dict[Kind, sql.SurveyRow], size: int, now: datetime
     ) -> list[Candidate]:
         """Return the first `size` of the `known` tasks and those of the surveyed lines.
 
@@ -157,7 +163,7 @@ class Search:
             if not lines:
                 return first
             depth = min(size, max(2 * depth, 2 * size // len(lines) + 1))
-            read |= await self._read(tx, lines, depth, now)
+            read |= await self._read(send, lines, depth, now)
             depths |= dict.fromkeys(lines, depth)
 
     def _lines_of(self, survey: dict[Kind, sql.SurveyRow], now: datetime) -> dict[Line, list[Candidate]]:
@@ -173,11 +179,10 @@ class Search:
                 lines[kind, priority] = []
         return lines
 
-    async def _read(
-        self, tx: Transaction, lines: Sequence[Line], depth: int, now: datetime
-    ) -> dict[Line, list[Candidate]]:
+    async def _read(self, send: Send, lines: Sequence[Line], depth: int, now: datetime) -> dict[Line, list[Candidate]]:
         parameters = {"lines": sql.lines_text(lines), "queue_id": self._session.queue_id}
         tasks: dict[Line, list[Candidate]] = {line: [] for line in lines}
-        for number, available_at, task_id in await tx.fetch(sql.LINES, {**parameters, "first": depth, "now": now}):
+        (answer,) = await send((sql.LINES, {**parameters, "first": depth, "now": now}))
+        for number, available_at, task_id in answer.rows:
             tasks[lines[number]].append(self._backlog.candidate(lines[number], available_at, task_id, now))
         return tasks
