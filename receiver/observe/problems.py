@@ -305,7 +305,7 @@ def _waiting(
             title=f"An event was sent at least {AGAIN} times and is not acknowledged"
             if len(backlog.again) == 1
             else f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
-            advice=f"The receiver's log has the reasons, for example for event {backlog.again[0]}.",
+            advice=f"Unless the receiver was killed, its log has the reasons, as for event {backlog.again[0]}.",
         )
     if not backlog.enabled:
         yield Problem(

@@ -237,6 +237,8 @@ def _not_ended(run: FoundTask, facts: Facts) -> Status:
         effect = Effect.UNKNOWN if task.effect_uncertain else None
         return _not_started(_time(run.available_at), Place.ORBIT, facts, effect)
     where = f"It runs on {task.worker}." if task.worker else "It runs on a worker of an older release."
+    if run.concurrency_key:
+        where += f" It holds the concurrency key {run.concurrency_key}."
     if task.cancel_requested_at:
         return Status(State.RUNNING, Place.ORBIT, _time(task.updated_at), f"{where} It was asked to stop.")
     return Status(State.RUNNING, Place.ORBIT, _time(task.updated_at), where, "", (Action.CANCEL,), Effect.UNDER_WAY)

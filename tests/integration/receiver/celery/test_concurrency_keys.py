@@ -179,6 +179,7 @@ async def test_tasks_wait_for_their_key_until_its_holder_is_killed(embedded, mon
                 "its turn with the concurrency key account-7"
                 in (await command("tasks", "--state", "waiting", "--json"))[1]
             )
+            assert "holds the concurrency key account-7" in (await command("tasks", "--state", "running", "--json"))[1]
             assert journal.read_text().split() == ["holder", "other"]
 
             holder.send(signal.SIGKILL)
