@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from hmac import compare_digest
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlencode
@@ -39,7 +40,7 @@ def dsn_of_url(given: object) -> str:
     user, password, host, port, database = (
         str(options.pop(name, "")) for name in ("user", "password", "host", "port", "database")
     )
-    if password == "***":  # noqa: S105 - SQLAlchemy's mask
+    if compare_digest(password.encode(errors="replace"), b"***"):
         raise SettingsError(URL_SETTING, "has *** as its password, as str(engine.url) does; give engine.url itself")
     if "@" in host or "@" in database:  # an error about that host would show the rest of the password
         raise SettingsError(URL_SETTING, "has more than one @; in a password, write @ as %40")

@@ -12,8 +12,9 @@ from receiver.celery.worker.gate import CeleryGate
 
 
 def gate_with(limit, *, disabled=False):
-    conf = SimpleNamespace(worker_disable_rate_limits=disabled)
-    celery = SimpleNamespace(tasks={"a": SimpleNamespace(rate_limit=limit)}, conf=conf)
+    conf = SimpleNamespace(worker_disable_rate_limits=disabled, result_backend=None)
+    celery = SimpleNamespace(tasks={"a": SimpleNamespace(rate_limit=limit)}, conf=conf, backend_cls=None)
+    celery.loader = SimpleNamespace(override_backends={})
     return CeleryGate(SimpleNamespace(celery=celery, concurrency=4))
 
 

@@ -74,7 +74,7 @@ class KeySearch:
             await self.read_with(tx)
         backlog, now = self._backlog, self._now
         found = Keyed(whole=not self._unfinished)
-        tasks: set[Candidate] = set()
+        heads: set[Candidate] = set()
         incomplete: set[tuple[Kind, str]] = set()
         for kind, row in self._rows:
             task = backlog.candidate((kind, row.priority), row.available_at, row.task_id, now, row.key)
@@ -84,10 +84,10 @@ class KeySearch:
                 # The pages need not have the first task of this key.
                 incomplete.add((kind, row.key))
             else:
-                tasks.add(task)
-        tasks.update(await _heads(tx, self._session.queue_id, backlog, list(incomplete), now))
+                heads.add(task)
+        heads.update(await _heads(tx, self._session.queue_id, backlog, list(incomplete), now))
         keys: set[str | None] = set()
-        for task in in_order(tasks):
+        for task in in_order(heads):
             (found.blocked if task.key in keys else found.free).append(task)
             keys.add(task.key)
         return found

@@ -3,7 +3,7 @@
 from asyncio import to_thread
 
 import pytest
-from celery import Task
+from celery import Task, signals
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
 from receiver.handler.guard import NotAllowed
@@ -23,7 +23,9 @@ class Note(Base):
     said: Mapped[str]
 
 
-async def test_only_changes_that_wait_for_a_hook_fail_a_body(site):
+async def test_only_changes_that_wait_for_a_hook_fail_a_body(site, monkeypatch):
+    for signal in (signals.task_success, signals.task_postrun):  # the modules of other tests have connected some
+        monkeypatch.setattr(signal, "receivers", [])
     session = scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
 
     class Committing(Task):

@@ -121,7 +121,7 @@ async def impatient(dsn: DSN) -> None:
     [
         ("ALTER TABLE receiver_inbox MODIFY event JSON NOT NULL", "receiver_inbox.event type is json"),
         ("ALTER TABLE receiver_task_views DROP COLUMN state", "receiver_task_views.state is absent"),
-        ("DROP TABLE receiver_inbox, receiver_task_views", "run: receiver init"),
+        ("DROP TABLE receiver_inbox, receiver_task_views", "receiver init"),
     ],
 )
 async def test_tables_that_somebody_changed_are_refused_by_name(old: ReceiverDSNs, change: str, reason: str) -> None:
