@@ -134,8 +134,7 @@ class _BodyRun(Run):
                 return None
             if error is not None:
                 raise error
-            if sessions.unwritten:
-                raise NotAllowed(pending.ADVICE)
+            sessions.report_unwritten(called.name, has_hooks=quiet.has_hooks(task))
         if is_quiet:
             quiet.log_after_commit(self._request, value, time.monotonic() - began)
             return None

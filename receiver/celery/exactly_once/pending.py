@@ -9,6 +9,7 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from logging import getLogger
 from typing import Final
 from weakref import WeakSet
 
@@ -16,12 +17,14 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session
 
 from receiver.handler.current import CURRENT
+from receiver.handler.guard import NotAllowed
 
-ADVICE: Final = (
-    "the task has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run"
-    " in a later task: replace the option with @once(session=...), write through tx.session, or roll the changes back"
+_ADVICE: Final = (
+    "has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run in a"
+    " later task: replace the option with @once(session=...), write through tx.session, or roll the changes back"
 )
 
+_standard_log: Final = getLogger("receiver.celery")
 _WATCH: Final[ContextVar[Sessions | None]] = ContextVar("receiver_celery_sessions", default=None)
 
 
@@ -37,6 +40,17 @@ class Sessions:
         if self._with_changes():
             gc.collect()  # no hook could commit a session that the body has dropped, but that is a reference cycle
             self.unwritten = self._with_changes()
+
+    def report_unwritten(self, task_name: str, *, has_hooks: bool) -> None:
+        """Raise NotAllowed for changes that only a hook of the task could still commit or discard.
+
+        Receivers of `task_postrun` have already had their turn in this thread. Whether they would have committed after
+        a success cannot be known, and most only clean up or trace. So they are only a reason to warn.
+        """
+        if has_hooks and any(map(_has_changes, self.unwritten)):
+            raise NotAllowed(f"{task_name} {_ADVICE}")
+        if self.unwritten:
+            _standard_log.warning("%s %s", task_name, _ADVICE)
 
     def _with_changes(self) -> set[Session]:
         call = CURRENT.get()

@@ -23,11 +23,14 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import Ending
 
 
+def has_hooks(task: Any) -> bool:
+    """Whether the task's class has a method that Celery's tracer would call after a success."""
+    return bool(trace.task_has_custom(task, "on_success") or trace.task_has_custom(task, "after_return"))
+
+
 def has_listeners(task: Any) -> bool:
     """Whether Celery's tracer would call a hook, or a signal's receiver, after a success of this task."""
-    if trace.task_has_custom(task, "on_success") or trace.task_has_custom(task, "after_return"):
-        return True
-    if signals.task_success.has_listeners(task):
+    if has_hooks(task) or signals.task_success.has_listeners(task):
         return True
     receivers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
     # Celery's own receiver for Django only closes connections, and is also called after the body.

@@ -49,6 +49,26 @@ async def test_only_changes_that_wait_for_a_hook_fail_a_body(site, monkeypatch):
     assert await site.shop.notes() == [(None, "kept")]
 
 
+async def test_changes_that_a_signal_discards_only_cause_a_warning(site, monkeypatch, caplog):
+    monkeypatch.setattr(signals.task_postrun, "receivers", [])
+    session = scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
+    signals.task_postrun.connect(lambda **_: session.remove(), weak=False)
+
+    class Reporting(Task):
+        def on_success(self, *_):
+            pass
+
+    def abandons(tx=None):
+        session.add(Note(said="abandoned"))
+        tx.session.add(Note(said="kept"))
+
+    for base in (Task, Reporting):
+        task = site.task(abandons, exactly_once=True, base=base)
+        await site.value(task.s())
+        assert f"{task.name} has left changes" in caplog.text
+    assert await site.shop.notes() == [(None, "kept")] * 2
+
+
 async def test_an_eager_body_gets_a_transaction(make_site):
     site = make_site(task_always_eager=True)
 
