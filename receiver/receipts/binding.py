@@ -20,7 +20,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
 from receiver.receipts.runs import refusal
-from receiver.receipts.unfinished import WRITE, WRITERS
+from receiver.receipts.unfinished import WRITERS, is_write
 
 if TYPE_CHECKING:
     from receiver.receipts.guarded import Guard
@@ -123,8 +123,10 @@ class Binding:
                     self._sessions.append(session)
         return session in self._sessions
 
-    def _refuse_write(self, _connection: object, _cursor: object, sql: str, *_: object) -> None:
-        if self.is_active and WRITE.match(sql):
+    def _refuse_write(
+        self, _connection: object, _cursor: object, sql: str, _values: object, context: object, _is_many: bool
+    ) -> None:
+        if self.is_active and is_write(sql, context):
             raise refusal(
                 "once: the function writes through a second session or engine, which its receipt does not cover; use"
                 " the session of once, or `engine.begin()` for a write that may be repeated"

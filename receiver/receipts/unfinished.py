@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from receiver.outbox.autocommit import has_autocommit
 
-WRITE: Final = re.compile(
+_WRITE: Final = re.compile(
     r"(?>\s+|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
 )
 
@@ -40,12 +40,20 @@ def has_work(session: Session, engine: Engine) -> bool:
     return is_streaming or (root in WRITERS and not has_autocommit(connection))
 
 
+def is_write(statement: str, context: Any) -> bool:
+    """Whether a statement says that it writes. SQLAlchemy knows this for those that it has compiled.
+
+    What a stored routine does cannot be known: MySQL also reports an affected row for `SELECT ... INTO`.
+    """
+    return (context is not None and context.is_crud) or _WRITE.match(statement) is not None
+
+
 @event.listens_for(Engine, "do_execute")
 @event.listens_for(Engine, "do_executemany")
 def _note(cursor: Any, statement: str, _values: object, context: Any) -> None:
     if context is None or (root := context.root_connection.get_transaction()) is None:
         return
-    if WRITE.match(statement) or " FOR UPDATE" in statement:
+    if is_write(statement, context) or " FOR UPDATE" in statement:
         WRITERS.add(root)
     elif context.execution_options.get("stream_results"):
         _STREAMS[root] = cursor

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
 import pytest
-from sqlalchemy import create_engine, event, select, text
+from sqlalchemy import create_engine, event, select, text, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import sessionmaker
 
@@ -33,6 +33,11 @@ def sessions(request, shop):
 def add(session, word="a"):
     session.add(Word(word=word))
     session.flush()
+
+
+def update_with_cte(session):
+    chosen = select(Word.id).distinct().cte()
+    session.connection().execute(update(Word).where(Word.id == chosen.c.id).values(word="x"))
 
 
 def existing_code(session):
@@ -229,6 +234,7 @@ def test_steps_take_the_instances_of_a_query(shop, sessions):
     [
         pytest.param(lambda session: session.add(Word(word="x")), id="pending"),
         pytest.param(add, id="flushed"),
+        pytest.param(update_with_cte, id="cte"),
         pytest.param(lambda session: session.begin(), id="begun"),
         pytest.param(lambda session: session.scalars(select(Word).execution_options(yield_per=1)), id="streaming"),
     ],
