@@ -209,6 +209,25 @@ _KEY_PAGE: Final = f"""
       LIMIT %s"""
 _KEY_ROW: Final = "number, task_id, concurrency_key, priority, available_at"
 
+# The steps of `key_pages`, from the rows that it reads (`page`) to the few that it returns.
+_DUE: Final = f"""
+     SELECT page.*, LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, %s) DIV {AGE_S}) AS aged
+       FROM page WHERE available_at <= %s AND start_before > UTC_TIMESTAMP(6)"""
+"""The tasks that could start now, each with the priority that it has reached by waiting."""
+_BEST_FIRST: Final = "ORDER BY aged DESC, available_at, task_id"
+_BY_KEY: Final = f"SELECT due.*, ROW_NUMBER() OVER (PARTITION BY concurrency_key {_BEST_FIRST}) AS key_place FROM due"
+"""Their places in the line for their key."""
+_KEY_HEADS: Final = f"SELECT task.*, key_place - 1 + {KEY_IS_HELD} AS ahead FROM by_key AS task WHERE key_place <= 2"
+"""The first two of each line. `ahead` is 0 for a task that can take its key now, and 1 for the one that is next."""
+_BY_GROUP: Final = f"""
+     SELECT heads.*, ROW_NUMBER() OVER (PARTITION BY group_number, ahead {_BEST_FIRST}) AS group_place FROM heads"""
+"""Both sorts are ranked apart, so that tasks which must wait cannot crowd out those which can start."""
+_BY_PAGE: Final = """
+     SELECT page.*, ROW_NUMBER() OVER backwards AS page_place, COUNT(*) OVER backwards AS in_last_turn,
+            COUNT(*) OVER (PARTITION BY number) AS in_page
+       FROM page WINDOW backwards AS (PARTITION BY number ORDER BY key_turn DESC)"""
+"""Each page from its end. Its last task tells the caller whether the page was full, and where the next one begins."""
+
 
 def key_pages(
     queue_id: str, pages: Sequence[KeyPage], count: int, now: datetime
@@ -218,24 +237,11 @@ def key_pages(
     union = " UNION ALL ".join([f"({_KEY_PAGE})"] * len(pages)) if len(pages) > 1 else _KEY_PAGE
     text = f"""
         WITH page AS ({union}),
-             due AS (
-             SELECT page.*,
-                    LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, %s) DIV {AGE_S}) AS aged
-               FROM page WHERE available_at <= %s AND start_before > UTC_TIMESTAMP(6)),
-             by_key AS (
-             SELECT due.*, ROW_NUMBER() OVER (
-                        PARTITION BY concurrency_key ORDER BY aged DESC, available_at, task_id) AS key_place
-               FROM due),
-             heads AS (
-             SELECT task.*, key_place - 1 + {KEY_IS_HELD} AS ahead FROM by_key AS task WHERE key_place <= 2),
-             by_group AS (
-             SELECT heads.*, ROW_NUMBER() OVER (
-                        PARTITION BY group_number, ahead ORDER BY aged DESC, available_at, task_id) AS group_place
-               FROM heads),
-             by_page AS (
-             SELECT page.*, ROW_NUMBER() OVER backwards AS page_place, COUNT(*) OVER backwards AS in_last_turn,
-                    COUNT(*) OVER (PARTITION BY number) AS in_page
-               FROM page WINDOW backwards AS (PARTITION BY number ORDER BY key_turn DESC))
+             due AS ({_DUE}),
+             by_key AS ({_BY_KEY}),
+             heads AS ({_KEY_HEADS}),
+             by_group AS ({_BY_GROUP}),
+             by_page AS ({_BY_PAGE})
         SELECT {_KEY_ROW}, ahead, NULL, 0, 0 FROM by_group WHERE ahead <= 1 AND group_place <= %s
         UNION ALL
         SELECT {_KEY_ROW}, {KEY_IS_HELD}, key_turn, in_page, in_last_turn FROM by_page AS task WHERE page_place <= 1
