@@ -12,7 +12,7 @@ _CONSTRAINTS = ("default", "minimum", "maximum", "minLength", "maxLength", "minI
 def render(file_name: str) -> str:
     """Return Markdown with a section for each definition in a subprotocol's schema."""
     document = json.loads(files("orbit.protocol").joinpath(file_name).read_text("utf-8"))
-    return "\n\n".join([document["description"], "## Definitions", *sections(document["$defs"])])
+    return "\n\n".join(["## Definitions", *sections(document["$defs"]), "## About the schema", document["description"]])
 
 
 def sections(definitions: dict[str, Schema]) -> Iterator[str]:
