@@ -80,6 +80,7 @@ def _subscribe(settings: Settings) -> None:
         say(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
         say(advice)
+    say("if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results")
     if others := run(other_names(settings)):
         say(
             f"note: {settings.consumer_name} is a receiver beside {', '.join(others)}, and each one gets every result;"

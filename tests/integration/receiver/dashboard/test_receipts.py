@@ -12,7 +12,7 @@ from receiver.observe.tasks.summary import summary_of
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.receipt_jobs import endless, endless_in_app, reject, working
+from tests.support.receiver.receipt_jobs import endless, endless_in_app, load, reject, working
 
 # ruff: noqa: F811 - the fixture
 
@@ -60,3 +60,11 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
     await sql(desk.dsn, "DROP TABLE receiver_receipts")
     page = await desk.open("task?id=app")
     assert (page.status, "Steps committed" in page.text) == (200, False)
+
+
+@pytest.mark.long
+async def test_a_review_says_what_becomes_of_the_steps(desk):
+    await desk.send(crashed=load.s("crashed", then="crash"))
+    async with working(desk):
+        await desk.until(crashed="needs_review")
+    assert "A retry skips the steps" in (await desk.open("task?id=crashed")).text
