@@ -173,6 +173,7 @@ def test_what_the_schema_accepts_the_code_accepts(definition: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)  # up to a minute of CPU time, and beside the fault tests it gets a fifth of a core
 @pytest.mark.parametrize("definition", DEFINITIONS)
 def test_schema_and_code_give_one_verdict_on_every_variant(definition: str) -> None:
     assert not VERDICTS.disagreements(definition)[:5]
@@ -196,6 +197,7 @@ def test_a_task_member_is_read_in_its_published_form_and_kept_as_unknown_in_any_
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)  # up to a minute of CPU time, and beside the fault tests it gets a fifth of a core
 def test_every_keyword_of_the_schema_is_violated() -> None:
     assert CORPUS.keywords - VERDICTS.violated((*DEFINITIONS, TASK_MEMBERS)) == set()
     assert len(CORPUS.keywords) > 100

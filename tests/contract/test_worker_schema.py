@@ -233,12 +233,14 @@ def test_what_the_schema_accepts_the_code_accepts(direction: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)  # up to a minute of CPU time, and beside the fault tests it gets a fifth of a core
 @pytest.mark.parametrize("direction", DIRECTIONS)
 def test_schema_and_code_give_one_verdict_on_every_variant(direction: str) -> None:
     assert not VERDICTS.disagreements(direction)[:5]
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)  # up to a minute of CPU time, and beside the fault tests it gets a fifth of a core
 def test_every_keyword_of_the_schema_is_violated() -> None:
     assert CORPUS.keywords - VERDICTS.violated(DIRECTIONS) == set()
     assert len(CORPUS.keywords) > 200
