@@ -15,6 +15,7 @@ growth of the tables with their indexes, which is in whole pages.
 
 from __future__ import annotations
 
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from functools import partial
@@ -23,14 +24,16 @@ from typing import TYPE_CHECKING, Final
 
 from bench.benchmarks.application import sender
 from bench.embedded import Embedded, running_embedded
-from bench.harness.meters import column_bytes, pss_mib, table_bytes
+from bench.harness.meters import pss_mib, table_bytes
 from bench.harness.project import OUR_BACKEND, THEIR_BACKEND, backend_facts, manage
 from bench.harness.rounds import Run, Sample, Side
+from orbit.sandbox.mysql.server import admin_cursor
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from bench.harness.agent import Agent
+    from orbit.mysql.dsn import DSN
 
 APP: Final = "bench.agents.flows:app"
 CHORD: Final = "a chord of 300"
@@ -95,12 +98,23 @@ def _speed(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:
 
 def _stored(system: Embedded, producer: Agent, steps: int) -> Sample:
     admin = system.server.admin.with_database(system.dsn.database)
-    tables, columns = table_bytes(admin, admin.database), column_bytes(admin)
+    tables, columns = table_bytes(admin, admin.database), _column_bytes(admin)
     speed = _speed(system, producer, "chain", steps)
-    tables, columns = table_bytes(admin, admin.database) - tables, column_bytes(admin) - columns
+    tables, columns = table_bytes(admin, admin.database) - tables, _column_bytes(admin) - columns
     largest = {f"MB in {column}": size / 1e6 for column, size in columns.most_common(6)}
     facts = {**speed.facts, "MB in tables": tables.total() / 1e6, **largest}
     return Sample({"MB": columns.total() / 1e6}, speed.cpu_ms, facts)
+
+
+def _column_bytes(dsn: DSN) -> Counter[str]:
+    """The length of all values of each `table.column` in a database. Unlike a table's size, this is exact."""
+    sizes: Counter[str] = Counter()
+    with admin_cursor(dsn) as cursor:
+        cursor.execute("SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = DATABASE()")
+        for table, column in cursor.fetchall():
+            cursor.execute(f"SELECT COALESCE(SUM(LENGTH(`{column}`)), 0) FROM `{table}`")
+            sizes[f"{table}.{column}"] = int(cursor.fetchall()[0][0])
+    return sizes
 
 
 def _join(system: Embedded, producer: Agent, kind: str, tasks: int) -> Sample:

@@ -109,17 +109,6 @@ def table_bytes(admin: DSN, database: str | None) -> Counter[str]:
         return Counter({str(table): int(size) for table, size in cursor.fetchall()})
 
 
-def column_bytes(dsn: DSN) -> Counter[str]:
-    """The length of all values of each `table.column` in a database. Unlike a table's size, this is exact."""
-    sizes: Counter[str] = Counter()
-    with admin_cursor(dsn) as cursor:
-        cursor.execute("SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = DATABASE()")
-        for table, column in cursor.fetchall():
-            cursor.execute(f"SELECT COALESCE(SUM(LENGTH(`{column}`)), 0) FROM `{table}`")
-            sizes[f"{table}.{column}"] = int(cursor.fetchall()[0][0])
-    return sizes
-
-
 def binary_log_bytes(admin: DSN) -> int:
     """The size of the server's binary log."""
     with admin_cursor(admin) as cursor:
