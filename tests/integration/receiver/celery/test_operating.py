@@ -115,7 +115,6 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         await page.get_by_text("In the machinery").click()
         await browser.follow(page.locator("details").get_by_role("link"))
         if bookshop.is_embedded:
-            await page.set_viewport_size({"width": 960, "height": 1010})
             for folder in (ROOT / "tests/support/bookshop", ROOT):  # the image must not depend on the checkout
                 await page.locator("pre", has_text="Traceback").evaluate(RELOCATE, str(folder))
             await browser.keep("celery-page")
