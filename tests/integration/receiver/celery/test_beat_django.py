@@ -175,21 +175,20 @@ COMPARE = f"""
 import json
 from datetime import datetime
 from {PACKAGE}.clock import times_of
-found = [
-    [times_of(scheduler, datetime.fromisoformat(night), in_turns=in_turns) for in_turns in (False, True)]
-    for scheduler in ("celery.beat:PersistentScheduler", "django")
-    for night in ("2027-03-27T22:40Z", "2027-10-30T22:40Z")
-]
+found = [times_of(scheduler, datetime.fromisoformat(night), in_turns=in_turns) for in_turns in (False, True)]
 print("found", json.dumps(found))
 """
 
 
-async def test_turns_send_at_the_times_of_one_celery_beat_when_the_clocks_go_forward_and_back(team):
-    said = await team.site.run(f"exec({COMPARE!r}, {{}})")
+@pytest.mark.parametrize("night", ["2027-03-27T22:40Z", "2027-10-30T22:40Z"])
+@pytest.mark.parametrize("scheduler", ["celery.beat:PersistentScheduler", "django"])
+async def test_turns_send_at_the_times_of_one_celery_beat_when_the_clocks_go_forward_and_back(team, scheduler, night):
+    variables = {"scheduler": scheduler, "night": night}
+    said = await team.site.run(f"exec({COMPARE!r}, {variables!r})")
     (line,) = (line for line in said.splitlines() if line.startswith("found "))
-    for of_celery_beat, in_turns in json.loads(line.removeprefix("found ")):
-        assert {"three", "half-hourly", "interval"} <= {name for name, _ in of_celery_beat}
-        assert in_turns == of_celery_beat
+    of_celery_beat, in_turns = json.loads(line.removeprefix("found "))
+    assert {"three", "half-hourly", "interval"} <= {name for name, _ in of_celery_beat}
+    assert in_turns == of_celery_beat
 
 
 HOLD = "UPDATE django_celery_beat_periodictask SET description = 'held' WHERE name = %s"
