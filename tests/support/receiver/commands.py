@@ -38,11 +38,11 @@ class Commands:
         """Run commands one after the other. Their words have no spaces."""
         return [await self.one(*command.split(), variables=variables) for command in commands]
 
-    async def one(self, *words: str, variables: Mapping[str, str]) -> Answer:
+    async def one(self, *words: str, variables: Mapping[str, str], within_s: float = LONGEST_S) -> Answer:
         """Run one command."""
         process = await python("cmd/receiver", *words, env={"PATH": os.environ["PATH"], **variables})
         try:
-            out, err = await asyncio.wait_for(process.communicate(), LONGEST_S)
+            out, err = await asyncio.wait_for(process.communicate(), within_s)
         finally:
             if process.returncode is None:
                 process.kill()

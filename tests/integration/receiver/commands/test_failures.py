@@ -261,7 +261,7 @@ async def test_a_receiver_that_is_frozen_for_six_minutes_is_a_problem(shop: Shop
 
 
 @pytest.mark.long
-@pytest.mark.timeout(480)
+@pytest.mark.timeout(900)
 async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(shop: Shop) -> None:
     for start in range(0, 1500, 10):  # httpx's pool gets slow with many requests at once
         await shop.results(*(f"order-{number}" for number in range(start, start + 10)))
@@ -277,7 +277,9 @@ async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(sho
         (problem,) = found["problems"]
         assert "1,500 results cannot be stored" in problem
         (cause,) = found["failing_by_cause"]
-        answer = await shop.run(f"quarantine discard --cause {shlex.quote(cause)} --delivery")
+        # This makes 2,000 transactions, and gets a sixth of its usual CPU time beside the tests with many workers.
+        discard = ("quarantine", "discard", "--cause", cause, "--delivery")
+        answer = await shop.ran.one(*discard, variables=shop.variables, within_s=240)
         assert answer[:3] == (0, "discarded=1500\n", []), answer.said
         await shop.tables.sql("DELETE FROM broken")
         (good,) = await shop.results("order-good")
