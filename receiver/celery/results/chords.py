@@ -23,7 +23,7 @@ from receiver.celery import failures
 from receiver.celery.messages import encrypted, first_sent, steps, values
 from receiver.celery.messages.conversion import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.results import unlock
-from receiver.celery.results.members import fail_unreached, last_tasks_of
+from receiver.celery.results.members import fail_unreached, last_tasks_of, tasks_of
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.transactional import is_transactional
 from receiver.outbox.keys import key_for
@@ -143,7 +143,9 @@ def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector
 def _revoke(backend: Any, following: Sequence[Any]) -> None:
     """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
     for step in following:
-        for request in last_tasks_of(step):
+        # Only the last tasks report to a chord. The chords of the earlier ones have never been sent.
+        requests = {request.id: request for request in (*tasks_of(step), *last_tasks_of(step))}
+        for request in requests.values():
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)
 
 

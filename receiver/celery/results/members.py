@@ -81,3 +81,16 @@ def last_tasks_of(signature: Mapping[str, Any], outer: Mapping[str, Any] | None 
             return
     for step in filter(None, inner):
         yield from last_tasks_of(step, options)
+
+
+def tasks_of(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
+    """Yield a request for each task in one or more frozen signatures, but not for links. No request names a chord."""
+    if not isinstance(canvas, Mapping):
+        for signature in canvas or ():
+            yield from tasks_of(signature)
+    elif canvas.get("subtask_type") in {"chain", "group"}:
+        yield from tasks_of(canvas["kwargs"]["tasks"])
+    elif canvas.get("subtask_type") == "chord":
+        yield from tasks_of([canvas["kwargs"]["header"], canvas["kwargs"]["body"]])
+    elif task_id := (canvas.get("options") or {}).get("task_id"):
+        yield Context(id=task_id, task=canvas["task"])

@@ -136,6 +136,20 @@ async def test_cancelling_the_callback_of_an_inner_chord_fails_the_outer_one(sit
     assert (site.calls, await site.state("inner"), await site.state(result.id)) == (["errback"], "REVOKED", "FAILURE")
 
 
+async def test_cancelling_a_chord_revokes_every_step_of_its_callback(site, shop):
+    member, _ = suspended(site)
+    ids = ["first", "left", "right", "last"]
+    first, left, right, last = (site.echo.s().set(task_id=task_id) for task_id in ids)
+    await site.ended(chord([member, site.task(lambda: 2).s()], chain(first, chord([left, right], last))))
+    (row,) = await shop.sql(f"SELECT {COLUMNS} FROM receiver_joins")
+    async with Lane(DSN.parse(shop.dsn, source="test"), name="test") as lane:
+        assert await repairs.discard(lane, Join._make(row.values()))
+    await site.run()
+    assert {task_id: await site.state(task_id) for task_id in ids} == dict.fromkeys(ids, "REVOKED")
+    assert site.calls == []
+    assert len(await shop.sql("SELECT 1 FROM receiver_joins")) == 1, "the unsent chord would look like a lost one"
+
+
 async def test_a_member_that_an_old_worker_has_repaired_gives_its_value(site, shop):
     (last, request), failed = suspended(site), await site.ended(site.task(lambda: 1 / 0).s())
     await site.ended(watched(site, last))
