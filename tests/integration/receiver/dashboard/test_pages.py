@@ -120,6 +120,8 @@ async def test_a_flood_is_paused_and_cancelled_step_by_step(desk, monkeypatch):
         await desk.send(**{f"flood{number}": mail.s(number) for number in range(10)}, other=echo.s(1))
         await desk.until(other="succeeded")
         await eventually(lambda: desk.listed(queue="mail", place=Place.ORBIT), lambda ids: len(ids) == 10)
+        # The relay marks sent rows a moment later. Until then, they are counted in both places.
+        await eventually(lambda: desk.listed(queue="mail", place=Place.OUTBOX), lambda ids: not ids)
         listed = await desk.open((await desk.open("./")).link("10"))
         page = await desk.open(listed.link("Cancel all"))
         assert "Cancel 10 tasks?" in page.text
