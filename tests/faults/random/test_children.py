@@ -9,7 +9,7 @@ import pytest
 from tests.support.chaos import locks
 from tests.support.chaos.checker import violations
 from tests.support.chaos.history import Attempt, Call, Cause, Children, History, Hit, Snapshot
-from tests.support.chaos.vices import VICES, vice_of
+from tests.support.chaos.vices import LIMIT_S, VICES, vice_of
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import wait_until, wait_until_gone
 
@@ -82,6 +82,13 @@ def test_one_task_in_twenty_has_a_vice():
     ],
 )
 def test_a_wrong_run_is_found_by_its_invariant_alone(run, violated):
+    assert list(violations(run)) == violated
+
+
+@pytest.mark.parametrize(("limit_s", "violated"), [(LIMIT_S, []), (60, [OWN])])
+def test_only_the_short_limit_excuses_a_task_that_was_not_called(limit_s, violated):
+    call, attempt = ran("order-1", None, "FAILED", Cause("HANDLER_NOT_CALLED"))
+    run = replace(history((call, attempt._replace(limit_s=limit_s))), calls=history().calls)
     assert list(violations(run)) == violated
 
 

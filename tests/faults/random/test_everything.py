@@ -11,6 +11,7 @@ from tests.support.chaos import hostages, submissions
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.run import chaos
 from tests.support.chaos.schedule import EVERY_S, FIRST_S
+from tests.support.chaos.vices import LIMIT_S
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -70,6 +71,7 @@ async def test_tasks_that_hang_crash_or_leak_harm_no_other_and_end_with_their_le
     assert run.fired == len(run.planned)
     assert {one.name for one in run.planned} == hostages.CATALOGUE.keys()
     assert run.history is not None
+    assert any(attempt.limit_s == LIMIT_S for attempt, _, _ in run.history.attempts())
     # Otherwise, a fault would excuse every attempt, and no child would have to be replaced.
     assert sum(not hit for _, _, hit in run.history.attempts()) > 100
     assert len({call.process for call in run.history.calls}) < len(run.history.calls) / 2

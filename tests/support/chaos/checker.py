@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from tests.support.chaos.orders import FIRST, QUIET, SECOND, is_idempotent
-from tests.support.chaos.vices import OVERDUE, VICES, vice_of
+from tests.support.chaos.vices import LIMIT_S, OVERDUE, VICES, vice_of
 from toxiproxy import Point
 
 if TYPE_CHECKING:
@@ -210,11 +210,17 @@ def attempts_end_with_their_own_cause(history: History) -> Iterator[str]:
     So no task needs a review because of its neighbour. And no fault explains a crash of a task that behaves.
     """
     for attempt, call, hit in history.attempts():
-        if not ended_by_itself(attempt, call):
+        if not ended_by_itself(attempt, call) and not _had_no_time(attempt, call):
             vice = call and vice_of(call.key)
             own = {_SAID[call.said]} if call and call.said else {vice.cause.code} if vice and vice.cause else set()
             if not hit or {cause.code for cause in attempt.causes} - own - _OF_FAULTS:
                 yield f"{call or attempt.attempt_id} is {attempt.outcome} with {set(attempt.causes)}; hit: {hit}"
+
+
+def _had_no_time(attempt: Attempt, call: Call | None) -> bool:
+    """On a busy machine, the short limit of a task that is meant to hang can pass before a child calls it."""
+    codes = {cause.code for cause in attempt.causes}
+    return call is None and attempt.limit_s == LIMIT_S and codes == {"HANDLER_NOT_CALLED"}
 
 
 def every_vice_has_struck(history: History) -> Iterator[str]:

@@ -81,6 +81,7 @@ class Attempt(NamedTuple):
     causes: frozenset[Cause]
     began_at: float
     ended_at: float
+    limit_s: float | None = None
 
 
 class Hit(NamedTuple):

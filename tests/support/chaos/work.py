@@ -124,7 +124,8 @@ def attempt_of(record: AttemptRecord) -> Attempt:
         said = json.loads(bytes(report.result)) if report.outcome == "UNKNOWN" and report.result is not UNSET else {}
         causes.add(Cause(report.error_code or None, said.get("exception"), said.get("line")))
     began_at, ended_at = (datetime.fromisoformat(one).timestamp() for one in (record.leased_at, record.ended_at))
-    return Attempt(record.attempt_id, record.outcome, frozenset(causes), began_at, ended_at)
+    limit = datetime.fromisoformat(record.timeout_at) - datetime.fromisoformat(record.started_at)
+    return Attempt(record.attempt_id, record.outcome, frozenset(causes), began_at, ended_at, limit.total_seconds())
 
 
 def expected(found: Task, attempts: list[AttemptRecord]) -> TaskState:
