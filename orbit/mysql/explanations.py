@@ -32,7 +32,7 @@ _NUMBERS: Final = {
     (1251, 2059): ("the account's authentication plugin is not supported", "give it caching_sha2_password"),
     (3159,): ("the server only accepts TLS", "set ssl_ca or ssl_mode in the DSN"),
     (2026,): ("TLS could not be set up", "check ssl_ca and ssl_mode in the DSN, and the server's certificate"),
-    (1193, 1273): ("the server lacks a setting or a collation", "use MySQL 8.4 or newer"),
+    (1193, 1273): ("the server lacks a setting or a collation", "use MySQL 8.0.28 or newer"),
     (1015, 1290, 1792, 1836, 1874): ("the server is read-only", _WRITER),
     (1053, 3032, 3168): ("the server is shutting down or offline", "try again when it is back"),
     (1235,): (

@@ -2,7 +2,7 @@
 
 A confirmed COMMIT must survive a crash. So must a transaction that another session can see, because the receiver
 acknowledges an event that it finds in the inbox, and the platform answers a request that it finds done, without their
-own COMMIT. The needed values are the defaults of MySQL 8.4.
+own COMMIT. The needed values are MySQL's defaults.
 """
 
 from __future__ import annotations
@@ -11,6 +11,9 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
+
+OLDEST_MYSQL: Final = (8, 0, 28)
+"""`make test-oldest-mysql` runs on exactly this release. It is the base of Aurora 3.04, which has long-term support."""
 
 _RESTART: Final = "set it in the options file of the server, and restart the server"
 _LOST: Final = "a crash can lose confirmed transactions"
@@ -100,7 +103,7 @@ class Profile:
     to_set: str = "run: SET PERSIST {name} = {value}"
     switches: Mapping[str, str] = field(default_factory=dict)
     """The provider's own way to change a variable, where it is not `to_set`."""
-    version: tuple[int, int] | None = None
+    version: tuple[int, ...] | None = None
     """The lowest version in `version_comment`, for a product whose numbers are not those of MySQL."""
     refused: str | None = None
 

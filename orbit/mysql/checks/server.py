@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.checks.profiles import IDENTIFYING, OCEANBASE, PROFILES, Profile, Rule, profile_of
+from orbit.mysql.checks.profiles import IDENTIFYING, OCEANBASE, OLDEST_MYSQL, PROFILES, Profile, Rule, profile_of
 from orbit.mysql.connection.session import READ_VERSION
 from orbit.mysql.statement import Statement
 
@@ -44,7 +44,7 @@ ServerFacts = Mapping[str, str]
 class Requirements:
     """The requirements of a program."""
 
-    version: tuple[int, int] = (8, 4)
+    version: tuple[int, int, int] = OLDEST_MYSQL
     max_allowed_packet: int = 4 * _MIB
     """An event has up to 512 KiB. As a literal it can have twice this size, and the statement has other columns too."""
     connection_memory_limit: int = 16 * _MIB
@@ -161,10 +161,10 @@ def _size(profile: Profile, name: str, least: int) -> Rule:
 
 
 def _other_product(profile: Profile, facts: ServerFacts, requirements: Requirements) -> str | None:
-    mysql = "MySQL {}.{} or newer".format(*requirements.version)
+    mysql = "MySQL {}.{}.{} or newer".format(*requirements.version)
     if profile.refused:
         return f"{mysql}; {profile.name} {profile.refused}"
-    numbers = re.search(r"(\d+)\.(\d+)", facts.get("version_comment" if profile.version else "version", ""))
-    if numbers and (int(numbers[1]), int(numbers[2])) >= (profile.version or requirements.version):
+    numbers = re.search(r"\d+(\.\d+)+", facts.get("version_comment" if profile.version else "version", ""))
+    if numbers and tuple(map(int, numbers[0].split("."))) >= (profile.version or requirements.version):
         return None
     return "{} {}.{} or newer".format(profile.name, *profile.version) if profile.version else mysql

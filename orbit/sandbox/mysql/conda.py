@@ -1,4 +1,4 @@
-"""Way 5: conda-forge's MySQL 8.4, installed into the sandbox's folder by a conda client of this machine."""
+"""Way 5: conda-forge's MySQL, installed into the sandbox's folder by a conda client of this machine."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.debian import DOWNLOAD_DEADLINE_S
 from orbit.sandbox.processes.child import end, spawn, tail
 
-FOLDER = "programs/conda"
-PACKAGE = "mysql-server=8.4"
+
+def folder_name(version: str) -> str:
+    """Return the name of this version's folder in the cache."""
+    # The caches of earlier releases have 8.4 under the plain name.
+    return "programs/conda" if version == "8.4" else f"programs/conda-{version}"
 
 
 def client(environ: Mapping[str, str]) -> str:
@@ -25,17 +28,18 @@ def client(environ: Mapping[str, str]) -> str:
     raise SandboxError("micromamba, mamba and conda not found")
 
 
-def install(folder: Path, environ: Mapping[str, str], on_progress: Callable[[str], None]) -> None:
+def install(folder: Path, version: str, environ: Mapping[str, str], on_progress: Callable[[str], None]) -> None:
     """Fill an empty folder with MySQL and its libraries. Raises SandboxError if that fails."""
     conda = client(environ)
-    on_progress(f"downloading {PACKAGE} from conda-forge (200 MB on disk, only once)")
+    package = f"mysql-server={version}"
+    on_progress(f"downloading {package} from conda-forge (200 MB on disk, only once)")
     log, downloads = folder / "install.log", folder / "downloads"
     # Leave the user's package cache and list of environments as they are.
     private = {"CONDA_PKGS_DIRS": str(downloads), "CONDA_REGISTER_ENVS": "false", "MAMBA_REGISTER_ENVS": "false"}
     options = ("--yes", "--quiet", "--override-channels", "--channel", "conda-forge")
     with log.open("wb") as output:
         process = spawn(
-            [conda, "create", *options, "--prefix", folder / "env", PACKAGE],
+            [conda, "create", *options, "--prefix", folder / "env", package],
             environ={**environ, **private},
             stdout=output,
             stderr=output,

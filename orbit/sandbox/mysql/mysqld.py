@@ -41,7 +41,8 @@ SETTINGS = (
     "--innodb-flush-log-at-trx-commit=1",
     "--sync-binlog=1",
     "--innodb-buffer-pool-size=128M",
-    "--innodb-redo-log-capacity=48M",
+    # With "loose", a server before 8.0.30 ignores this option, which it does not have.
+    "--loose-innodb-redo-log-capacity=48M",
     "--max-connections=400",
     "--character-set-server=utf8mb4",
     # The accounts allow any host. Without this option, every connection would wait for a DNS lookup.
@@ -67,7 +68,7 @@ class MysqldProgram:
 
 
 def identify(command: tuple[str, ...], options: tuple[str, ...] = ()) -> MysqldProgram:
-    """Ask a mysqld for its version. Raises SandboxError if it does not run or is not MySQL 8.4 or newer."""
+    """Ask a mysqld for its version. Raises SandboxError if it does not run or is not a supported MySQL."""
     try:
         answer = subprocess.run(  # noqa: S603 - the sandbox's own command
             [*command, "--no-defaults", "--version"],

@@ -13,7 +13,7 @@ from orbit.sandbox.mysql import conda, container, debian, mysqld
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import MySQLServer, connect_existing, read_version
 from orbit.sandbox.mysql.systems import helpful_command, system_names
-from orbit.sandbox.mysql.versions import parse_version
+from orbit.sandbox.mysql.versions import parse_version, version_to_download
 from orbit.sandbox.mysql.ways import DSN_VARIABLE, VERSION_VARIABLE, Finding, Way, plan, report
 
 if TYPE_CHECKING:
@@ -76,6 +76,11 @@ class _Obtain:
         self._version = environ.get(VERSION_VARIABLE, "").strip()
         if self._version and not all(part.isdecimal() for part in self._version.split(".")):
             raise SandboxError(f"{VERSION_VARIABLE} must be a version such as 8.4 or 8.4.2, not {self._version!r}")
+        series = "" if data is None else data.kept.get("mysql_series", "")
+        try:
+            self._download = version_to_download(_numbers(self._version or series))
+        except ValueError as error:
+            raise SandboxError(f"{VERSION_VARIABLE} is {self._version}, but {error}") from None
 
     def findings(self, *, own: bool) -> dict[Way, Finding]:
         """Check each way. Starts and downloads nothing."""
@@ -92,7 +97,8 @@ class _Obtain:
             looks[Way.DOCKER] = Finding(usable=False, says="--data does not work with a container")
         looks[Way.PATH] = _look(lambda: self._path_program().version.text)
         looks[Way.DEBIAN] = self._look_at_apt()
-        looks[Way.CONDA] = _look(lambda: str(self._cache.kept(conda.FOLDER) or conda.client(self._environ)))
+        downloaded = self._cache.kept(conda.folder_name(self._download))
+        looks[Way.CONDA] = _look(lambda: str(downloaded or conda.client(self._environ)))
         return looks
 
     def by(self, way: Way) -> MySQLServer:
@@ -106,7 +112,7 @@ class _Obtain:
         return server
 
     def _check_version(self, text: str) -> None:
-        wanted = tuple(int(part) for part in self._version.split(".") if part)
+        wanted = _numbers(self._version)
         if parse_version(text).number[: len(wanted)] != wanted:
             raise SandboxError(f"it is MySQL {text}, but {VERSION_VARIABLE} is {self._version}")
 
@@ -128,8 +134,7 @@ class _Obtain:
             case Way.DEBIAN:
                 program = self._debian_program()
             case Way.CONDA:
-                root = self._cache.keep(conda.FOLDER, lambda new: conda.install(new, self._environ, self._on_progress))
-                program = mysqld.identify(*conda.program(root))
+                program = self._conda_program()
         self._check_version(program.version.text)  # saves the start of a wrong one
         # Another series would refuse the files, or upgrade them with no way back.
         series = self._data and self._data.kept.get("mysql_series")
@@ -154,6 +159,17 @@ class _Obtain:
     def _debian_program(self) -> mysqld.MysqldProgram:
         command, options = debian.program(debian.fetch(self._cache, self._environ, self._on_progress))
         return mysqld.identify(command, options)
+
+    def _conda_program(self) -> mysqld.MysqldProgram:
+        root = self._cache.keep(
+            conda.folder_name(self._download),
+            lambda new: conda.install(new, self._download, self._environ, self._on_progress),
+        )
+        return mysqld.identify(*conda.program(root))
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in version.split(".") if part)
 
 
 def _look(at: Callable[[], str]) -> Finding:

@@ -193,7 +193,7 @@ class MySQLServer:
 
 
 def connect_existing(dsn: DSN, *, way: str) -> MySQLServer:
-    """Use a running server. Raises SandboxError if it does not answer or is not MySQL 8.4 or newer."""
+    """Use a running server. Raises SandboxError if it does not answer or is not a supported MySQL."""
     host, port = dsn.hosts[0]
     try:
         version = read_version(dsn)

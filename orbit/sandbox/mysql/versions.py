@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-MINIMUM = (8, 4)
+from orbit.mysql.checks.profiles import OLDEST_MYSQL
+
+DEFAULT_SERIES = (8, 4)
 _NUMBER = re.compile(r"(?<![\w.])(\d{1,3})\.(\d{1,3})\.(\d{1,3})")
 _PROGRAM = re.compile(r"\bVer\s+(\S+)")
 
@@ -21,9 +23,9 @@ class ServerVersion:
     def refusal(self) -> str | None:
         """Why the sandbox cannot use this server, or None if it can."""
         if self.mariadb:
-            return f"it is MariaDB {self.text}, which is not MySQL: MySQL {_dotted(MINIMUM)} or newer is needed"
-        if self.number[:2] < MINIMUM:
-            return f"it is MySQL {self.text}, but {_dotted(MINIMUM)} or newer is needed"
+            return f"it is MariaDB {self.text}, which is not MySQL: MySQL {_dotted(OLDEST_MYSQL)} or newer is needed"
+        if self.number < OLDEST_MYSQL:
+            return f"it is MySQL {self.text}, but {_dotted(OLDEST_MYSQL)} or newer is needed"
         return None
 
 
@@ -50,6 +52,16 @@ def parse_program_version(output: str) -> ServerVersion:
     if found is None:
         raise ValueError(f"no `Ver` in {output[:80]!r}")
     return parse_version(found.group(1))
+
+
+def version_to_download(wanted: tuple[int, ...]) -> str:
+    """Return the version to download for these first numbers of a version. Raises ValueError if it is too old."""
+    if wanted == DEFAULT_SERIES[: len(wanted)]:
+        return _dotted(DEFAULT_SERIES)
+    if wanted < OLDEST_MYSQL[: len(wanted)]:
+        raise ValueError(f"MySQL {_dotted(OLDEST_MYSQL)} or newer is needed")
+    # What works on the oldest supported release of 8.0 also works on the later ones.
+    return _dotted(OLDEST_MYSQL if wanted == OLDEST_MYSQL[:2] else wanted)
 
 
 def _dotted(number: tuple[int, ...]) -> str:

@@ -295,7 +295,7 @@ def test_where_no_way_works_the_error_names_each_and_refuses_mariadb_by_name(tmp
         "  the server in ORBIT_SANDBOX_MYSQL_DSN: ORBIT_SANDBOX_MYSQL_DSN is not set\n"
         "  a Docker container: no Docker engine answers\n"
         f"  mysqld on the PATH: {folder}/mysqld cannot be used: it is MariaDB 10.11.6-MariaDB-0+deb12u1, "
-        "which is not MySQL: MySQL 8.4 or newer is needed\n"
+        "which is not MySQL: MySQL 8.0.28 or newer is needed\n"
         "  mysql-server-core, downloaded with apt: apt-get and dpkg and dpkg-deb not found: "
         "not a Debian machine\n"
         "  mysql-server, downloaded from conda-forge: micromamba, mamba and conda not found\n"
@@ -314,16 +314,16 @@ def test_a_failed_conda_client_is_quoted_and_nothing_is_kept(tmp_path: Path) -> 
     assert list((tmp_path / "cache/programs").iterdir()) == []
 
 
-@pytest.mark.parametrize("wanted", ["5.7", "latest"])
+@pytest.mark.parametrize("wanted", ["5.7", "99.1", "latest"])
 def test_another_version_than_the_wanted_one_is_refused(mysql: MySQLServer, wanted: str) -> None:
     with pytest.raises(SandboxError, match=f"ORBIT_SANDBOX_MYSQL_VERSION .*{wanted}"):
         mysql_server({"ORBIT_SANDBOX_MYSQL_DSN": mysql.admin.render(), "ORBIT_SANDBOX_MYSQL_VERSION": wanted})
 
 
 def test_an_old_mysql_on_path_is_refused(tmp_path: Path) -> None:
-    folder = fake_mysqld(tmp_path / "bin", "mysqld  Ver 8.0.46 for Linux on x86_64 (MySQL Community Server - GPL)")
+    folder = fake_mysqld(tmp_path / "bin", "mysqld  Ver 8.0.27 for Linux on x86_64 (MySQL Community Server - GPL)")
 
-    with pytest.raises(SandboxError, match=r"it is MySQL 8\.0\.46, but 8\.4 or newer is needed"):
+    with pytest.raises(SandboxError, match=r"it is MySQL 8\.0\.27, but 8\.0\.28 or newer is needed"):
         identify((str(folder / "mysqld"),))
 
 

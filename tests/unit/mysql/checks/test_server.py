@@ -33,24 +33,26 @@ def test_a_good_server_has_no_problem() -> None:
     assert _judged(GOOD) == []
 
 
-@pytest.mark.parametrize("version", ["8.4.0", "9.7.4-2", "10.0.1", "8.4.3-cluster"])
-def test_versions_from_8_4_on_are_taken(version: str) -> None:
+@pytest.mark.parametrize(
+    "version", ["8.0.28", "8.0.46-0ubuntu0.24.04.1", "8.4.0", "9.7.4-2", "10.0.1", "8.4.3-cluster"]
+)
+def test_versions_from_the_oldest_on_are_taken(version: str) -> None:
     assert _judged(GOOD | {"version": version}) == []
 
 
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"version": "8.0.44"}, "version is 8.0.44, needed: MySQL 8.4 or newer"),
-        ({"version": "5.7.44-log"}, "version is 5.7.44-log, needed: MySQL 8.4 or newer"),
-        ({"version": "unknown"}, "version is unknown, needed: MySQL 8.4 or newer"),
+        ({"version": "8.0.27"}, "version is 8.0.27, needed: MySQL 8.0.28 or newer"),
+        ({"version": "5.7.44-log"}, "version is 5.7.44-log, needed: MySQL 8.0.28 or newer"),
+        ({"version": "unknown"}, "version is unknown, needed: MySQL 8.0.28 or newer"),
         (
             {"version": "11.8.2-MariaDB"},
-            "version is 11.8.2-MariaDB, needed: MySQL 8.4 or newer; MariaDB is another product",
+            "version is 11.8.2-MariaDB, needed: MySQL 8.0.28 or newer; MariaDB is another product",
         ),
         (
             {"version": "11.8.2", "version_comment": "mariadb.org binary"},
-            "version is 11.8.2, needed: MySQL 8.4 or newer; MariaDB is another product",
+            "version is 11.8.2, needed: MySQL 8.0.28 or newer; MariaDB is another product",
         ),
         ({"innodb_flush_log_at_trx_commit": "2"}, "innodb_flush_log_at_trx_commit is 2, needed: 1"),
         ({"innodb_flush_log_at_trx_commit": "0"}, "innodb_flush_log_at_trx_commit is 0, needed: 1"),
@@ -113,7 +115,7 @@ def test_all_problems_are_named_at_once() -> None:
 
 def test_what_a_server_does_not_tell_is_refused_too() -> None:
     problems = _judged({})
-    assert problems[0] == "version is absent, needed: MySQL 8.4 or newer"
+    assert problems[0] == "version is absent, needed: MySQL 8.0.28 or newer"
     assert "log_bin is absent, needed: ON" in problems
 
 
