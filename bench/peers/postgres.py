@@ -69,9 +69,7 @@ def running_postgres(run: Run) -> Iterator[System]:
             ready: list[str | Path] = [programs / "pg_isready", "-q", "-h", "127.0.0.1", "-p", str(port)]
             wait_until(lambda: subprocess.run(ready, check=False).returncode == 0, "PostgreSQL ready", START_S)
             run.uses("PostgreSQL", ", ".join([_version(programs), *(f"{name}={SETTINGS[name]}" for name in SETTINGS)]))
-            environ = dict(os.environ) | {
-                DSN_VARIABLE: f"host=127.0.0.1 port={port} user=bench dbname=postgres",
-            }
+            environ = os.environ | {DSN_VARIABLE: f"postgresql://bench@127.0.0.1:{port}/postgres"}
             yield System(environ, folder, {"postgres": server.pid})
         finally:
             end(server)
