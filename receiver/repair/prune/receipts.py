@@ -54,9 +54,9 @@ class _Run(NamedTuple):
     state: str = RowState.SUBMITTED
 
 
-def is_once_imported() -> bool:
-    """Whether the application's code in this process has imported `once`. None of our own modules does."""
-    return "receiver.receipts.decorator" in sys.modules
+def may_write_receipts() -> bool:
+    """Whether the application's code in this process has imported `once` or `first_time`. Our own modules do not."""
+    return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
 
 async def keys_with_receipts(rows: Rows, keys: Collection[str]) -> dict[str, str]:

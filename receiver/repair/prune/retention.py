@@ -34,7 +34,7 @@ from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.messages import OldMessages
 from receiver.repair.prune.needs import advice_to_grant
-from receiver.repair.prune.receipts import Receipts, is_once_imported
+from receiver.repair.prune.receipts import Receipts, may_write_receipts
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.steps import paced
 from receiver.repair.prune.sweep import Sweep
@@ -189,7 +189,7 @@ class Remover:
         """Return False if some are due and the account may not delete them. Tasks without receipts can still go."""
         receipts = Receipts(self._client, self._lanes, self._commit, cutoffs)
         # Any key could have receipts. If it were freed, the next task with that key would skip its steps.
-        if is_once_imported() and await receipts.are_hidden():
+        if may_write_receipts() and await receipts.are_hidden():
             advice = await advice_to_grant(self._lanes, "SELECT, DELETE")
             raise RepairRefused(f"the account lacks SELECT on receiver_receipts; {advice}")
         try:

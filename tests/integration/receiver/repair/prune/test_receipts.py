@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 from orbit.mysql.pool import LanePool
+from receiver import first_time
 from receiver.config.retention import Retention
 from receiver.records.histories import PAGE
 from receiver.repair import RepairRefused
@@ -180,6 +181,10 @@ async def test_no_key_is_freed_while_its_receipts_cannot_be_read(desk, settled, 
         pruned = await ran.one("prune", "--older-than", "2d", variables=variables)
         assert "cannot read receiver_receipts" in str(pruned.said)
 
-        monkeypatch.delitem(sys.modules, "receiver.receipts.decorator")  # as in an application without once
+        monkeypatch.delitem(sys.modules, "receiver.receipts.decorator")  # as in an application with only first_time
+        with pytest.raises(RepairRefused, match="lacks SELECT on receiver_receipts"):
+            await kept_after(desk, NOTHING, lanes)
+
+        monkeypatch.delitem(sys.modules, first_time.__module__)  # as in an application with neither
         await kept_after(desk, NOTHING, lanes)
         assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
