@@ -1,0 +1,6 @@
+"""The checks of `receiver doctor`.
+
+check        the result of a check
+database     the server, the account and the tables of a receiver
+first_time   what a project needs that uses `first_time` without an Orbit
+"""

@@ -1,0 +1,42 @@
+"""The result of a check, and the check for ignored settings, which every project gets."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from msgspec import UNSET, Struct, UnsetType
+
+from receiver.commands.ignored import ignored_with
+
+if TYPE_CHECKING:
+    from receiver.settings import ConsumeSettings
+
+
+class State(StrEnum):
+    """The result of a check. With `failed`, `receiver consume` does not start, or `first_time` cannot work."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAILED = "failed"
+
+
+class Check(Struct, frozen=True, omit_defaults=True):
+    """One line of the output. `advice` says what to do."""
+
+    state: State
+    check: str
+    detail: str | UnsetType = UNSET
+    advice: str | UnsetType = UNSET
+
+    def text(self) -> str:
+        """Return the lines for people."""
+        said = f"{self.state:<9}{self.check}" + ("" if self.detail is UNSET else f": {self.detail}")
+        return said if self.advice is UNSET else f"{said}\n{'':<9}-> {self.advice}"
+
+
+def check_ignored_settings(settings: ConsumeSettings | None) -> list[Check]:
+    """Warn of each setting that has no effect."""
+    if found := ignored_with(None if settings is None else settings.handler):
+        return [Check(State.WARNING, "settings", ignored.reason, ignored.todo) for ignored in found]
+    return [] if settings is None else [Check(State.OK, "settings")]

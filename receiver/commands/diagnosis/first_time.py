@@ -1,0 +1,83 @@
+"""Check a project that uses `first_time` without an Orbit."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.checks.server import Requirements, check_settings
+from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.runtime.settings import unless_blank
+from receiver.commands.diagnosis.check import Check, State, check_ignored_settings
+from receiver.commands.errors import sentence
+from receiver.config.retention import MESSAGES_VARIABLE
+from receiver.django.installed import is_running
+from receiver.records.privileges import breaking_differences, insert_nothing
+from receiver.records.schema import receiver_messages
+from receiver.records.state import CALL_S
+from receiver.repair.prune.needs import advice_to_grant
+from receiver.settings import load_dsn
+from receiver.setup import advice
+from receiver.setup.startup import (
+    USE_INNODB,
+    tables_without_rollback,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+
+_NO_ORBIT: Final = Check(
+    State.OK,
+    "Orbit",
+    detail="not used, so only what `first_time` needs is checked",
+    advice="nothing, unless you want to run tasks or receive their results: then set ORBIT_URL, or embed an Orbit",
+)
+_NO_WORKER: Final = Check(
+    State.WARNING,
+    "settings",
+    detail=f"{MESSAGES_VARIABLE} has no effect without `receiver work`",
+    advice="remove it, and run this daily: receiver prune --messages --older-than 35d",
+)
+
+
+async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Check]:
+    """Yield the result of each check."""
+    yield _NO_ORBIT
+    for check in check_ignored_settings(None):
+        yield check
+    if unless_blank(variables, MESSAGES_VARIABLE):
+        yield _NO_WORKER
+    async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
+        # These only warn, because `first_time` refuses no server.
+        problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_S)
+        for problem in problems:
+            yield Check(State.WARNING, "server", str(problem), advice.for_problem(problem))
+        if not problems:
+            yield Check(State.OK, "server")
+        yield await _messages_table(lane)
+        if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
+            yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
+
+
+async def _messages_table(lane: Lane) -> Check:
+    name, table = "first_time", receiver_messages.name
+    try:
+        await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_S)
+        differences = await lane.read(lambda tx: breaking_differences(tx, receiver_messages), budget_s=CALL_S)
+    except DatabaseError as error:
+        if error.errno == NO_SUCH_TABLE:
+            todo = (
+                "run Django's `migrate`"
+                if is_running()
+                else "run `receiver init`, or after an upgrade `receiver migrate`"
+            )
+            return Check(State.FAILED, name, f"the database lacks {table}", todo)
+        if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
+            todo = await advice_to_grant(lane, "SELECT, INSERT")
+            return Check(State.FAILED, name, f"the account lacks SELECT or INSERT on {table}", todo)
+        return Check(State.FAILED, name, sentence(error))
+    if differences:
+        return Check(State.FAILED, name, differences, "change the table back; docs/reference/tables.md describes it")
+    return Check(State.OK, name)
