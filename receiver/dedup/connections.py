@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
-from receiver.django.installed import alias
+from receiver.django.installed import alias, database_of, has_transaction
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualified
 
@@ -78,13 +78,11 @@ def _is_a(given: object, module: str, class_name: str) -> bool:
 class _OfDjango:
     def __init__(self, connection: Any) -> None:
         self._connection, self.is_sqlite = connection, _is_sqlite(connection.vendor)
-        if not connection.in_atomic_block and connection.get_autocommit():
+        if not has_transaction(connection):
             from django.db.transaction import TransactionManagementError
 
             raise TransactionManagementError(f"{_NO_TRANSACTION}; call it inside `atomic` for {connection.alias!r}")
-        settings = connection.settings_dict
-        database = settings["OPTIONS"].get("database") or settings["OPTIONS"].get("db") or settings["NAME"]
-        self._database = None if self.is_sqlite else database
+        self._database = None if self.is_sqlite else database_of(connection)
 
     def insert(self, sql: str, values: Mapping[str, Any]) -> bool:
         from django.db import DatabaseError

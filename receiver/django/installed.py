@@ -1,4 +1,7 @@
-"""Whether and where a Django project has installed the receiver. This works without Django."""
+"""Whether and where a Django project has installed the receiver, and the state of its connections.
+
+This works without Django.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +42,18 @@ def receiver_name() -> str:
 def is_test_database(database: Mapping[str, Any]) -> bool:
     """Return whether an entry of DATABASES has the name that Django gives it during tests. No I/O."""
     return bool(database["NAME"].startswith(database["TEST"]["NAME"] or "test_"))
+
+
+def has_transaction(connection: Any) -> bool:
+    """Return whether a connection of Django is in a transaction. This does not connect."""
+    autocommit = connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit
+    return bool(connection.in_atomic_block or not autocommit)
+
+
+def database_of(connection: Any) -> str:
+    """Return the database in a connection's settings. It is empty if only an option file names it."""
+    options = connection.settings_dict["OPTIONS"]
+    return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")
 
 
 def is_running() -> bool:

@@ -9,7 +9,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
-from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
+from receiver.django.installed import ALIAS_SETTING, alias, database_of, has_transaction, receiver_name
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
@@ -55,12 +55,6 @@ def row_in_project(handler: str, payload: object, key: str, options: Options) ->
 def in_transaction() -> bool:
     """Return whether a statement on Django's connection would wait for a COMMIT. This opens no connection."""
     return has_transaction(connections[alias()])
-
-
-def has_transaction(connection: Any) -> bool:
-    """Like `in_transaction`, for any connection of Django."""
-    autocommit = connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit
-    return bool(connection.in_atomic_block or not autocommit)
 
 
 def write(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
@@ -124,12 +118,6 @@ def _for_outbox(sql: str, connection: Any) -> str:
 
 def _is_shared() -> bool | None:
     return tenants.is_shared(getattr(settings, tenants.VARIABLE, None))
-
-
-def database_of(connection: Any) -> str:
-    """Return the database in a connection's settings. It is empty if only an option file names it."""
-    options = connection.settings_dict["OPTIONS"]
-    return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")
 
 
 def _current_database(connection: Any) -> str:

@@ -10,8 +10,7 @@ from typing import Any, Final
 from django.db import Error, connections, transaction
 
 from receiver.app.extension import EXTENSIONS
-from receiver.django.installed import alias
-from receiver.django.outbox import database_of, has_transaction
+from receiver.django.installed import alias, database_of, has_transaction
 from receiver.outbox import outages
 from receiver.outbox.tenants import qualified
 

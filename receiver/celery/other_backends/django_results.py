@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kombu.exceptions import EncodeError
 
+from receiver.django.installed import has_transaction
 from receiver.outbox.outages import is_outage, repeat
 
 _SMALL: Final = 64 * 1024
@@ -97,8 +98,6 @@ def let_wait(backend: Any) -> None:
 
 def _call(backend: Any, name: str, /, *args: object, **kwargs: object) -> object:
     from django.db import connections, router
-
-    from receiver.django.outbox import has_transaction
 
     function = partial(getattr(type(backend), name), backend, *args, **kwargs)
     connection = connections[router.db_for_write(backend.TaskModel)]
