@@ -30,7 +30,7 @@ from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import is_searchable
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -89,8 +89,8 @@ class StallCheck:
             async with asyncio.timeout(within_s):
                 sent_at = await self._open_joins()
                 stalled += await self._stalled_tasks([join for join in sent_at if not join.is_chord])
-                if chords := [join for join in sent_at if join.is_chord]:
-                    stalled += await self._stalled_chords(chords, min(sent_at[join] for join in chords))
+                if chords := {join: at for join, at in sent_at.items() if join.is_chord}:
+                    stalled += await self._stalled_chords(chords)
         except TooMany:
             self._unchecked = f"more than {self._most:,} tasks are unfinished"
         except TimeoutError:
@@ -137,11 +137,11 @@ class StallCheck:
         found = await search_tasks(self._client, search)
         return task_ids - {run.task.task_id for run in found.tasks if _is_live(run)}
 
-    async def _stalled_chords(self, chords: Sequence[Join], since: datetime) -> list[Stalled]:
-        left = {join.id.removeprefix(CHORD): join for join in chords}
+    async def _stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[Stalled]:
+        left = {join.id.removeprefix(CHORD): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTasks(self._client, self._subscription_id, self._rows, self._most)
-        async with aclosing(live.keys(since)) as pages:
+        async with aclosing(live.keys(lambda: min(sent_at[join] for join in left.values()))) as pages:
             async for keys in pages:
                 async for _, message in messages_of(self._rows, keys):
                     has_messages = True

@@ -28,7 +28,7 @@ from receiver.repair.prune.chords import Searched, message_in, searched
 from receiver.repair.prune.removal import batches
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 
     from orbit.sdk import OrbitClient
     from receiver.records.access import Rows
@@ -50,15 +50,16 @@ class LiveTasks:
         self._most = most
         self._seen: set[str] = set()
 
-    async def keys(self, likely_since: datetime) -> AsyncGenerator[list[str]]:
+    async def keys(self, likely_since: Callable[[], datetime]) -> AsyncGenerator[list[str]]:
         """Yield the keys in pages. Raises TooMany, OrbitError and NotCommitted. Safe to cancel.
 
         The tasks from `likely_since` on come first, so that a caller can usually stop before it gets to old ones, such
-        as thousands of reminders with an ETA.
+        as thousands of reminders with an ETA. It is asked again for each page, so the caller can also skip the
+        backlog between two chords.
         """
         began_at = await self._rows.now()
         sources = (
-            self._in_orbit(likely_since.replace(tzinfo=UTC)),
+            self._in_orbit(likely_since),
             self._in_deliveries(),
             self._in_outbox(began_at),
             # Twice, because a failed attempt moves a task or a delivery back to a state that was already read.
@@ -79,10 +80,11 @@ class LiveTasks:
             raise TooMany
         return unseen
 
-    async def _in_orbit(self, since: datetime | None) -> AsyncIterator[list[str]]:
+    async def _in_orbit(self, earliest: Callable[[], datetime] | None) -> AsyncIterator[list[str]]:
         for state in (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING):
             after = None
             while True:
+                since = None if earliest is None else earliest().replace(tzinfo=UTC)
                 page = await self._client.list_tasks(state, after=after, limit=_PAGE, since=since)
                 unseen = self._unseen(task.key or task.task_id for task in page.tasks)
                 keys = {task.key for task in page.tasks if task.key and task.payload_version == PAYLOAD_VERSION}
