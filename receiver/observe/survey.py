@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from http.client import HTTPException
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
 
@@ -21,6 +22,7 @@ from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.observe.recent import RecentSearches
 from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
 from receiver.observe.stalls.internal import Cancelled, cancelled_chords, failing_internal_tasks
 from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
@@ -53,6 +55,9 @@ _NO_TABLE: Final = (
     "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
     " `receiver replay --missing`"
 )
+
+_RECENT_LOST: Final = RecentSearches[LatestLost](has_findings=lambda lost: bool(lost.tasks.keys))
+_RECENT_STALLS: Final = RecentSearches[Stalls](has_findings=lambda stalls: bool(stalls.stalled))
 
 T = TypeVar("T")
 
@@ -111,7 +116,7 @@ async def survey(
     """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
 
     For a page it `is_brief`: it does not count the events of the last day, reads no entries of Celery's schedule, and
-    asks Orbit only for some waiting tasks.
+    asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or stalled flows.
     """
     database, backlog = await asyncio.gather(
         answered(_database(lanes, client, settings, is_brief=is_brief)),
@@ -125,7 +130,8 @@ async def survey(
         loss = await answered(_missing(check, coverage, compare_s))
         if database[SIGNS]["outbox"] is not None:
             rows = Outbox(lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
-            lost = await answered(latest_lost(client, rows, check.gone.removed_until, is_brief=is_brief))
+            find_lost = partial(latest_lost, client, rows, check.gone.removed_until, is_brief=is_brief)
+            lost = await answered(_RECENT_LOST.answer(settings.subscription_id, find_lost) if is_brief else find_lost())
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
     checks = found.pop(CHECKS, {})
     if isinstance(backlog, str):
@@ -173,7 +179,9 @@ async def survey(
     stalls = Stalls()
     if flows is not None and flows.has_tables:
         most = SEARCHED_BRIEFLY if is_brief else SEARCHED
-        stalls = await StallCheck(client, lanes, settings.subscription_id, most=most).run(min(compare_s, SEARCH_S))
+        stall_check = StallCheck(client, lanes, settings.subscription_id, most=most)
+        find_stalls = partial(stall_check.run, min(compare_s, SEARCH_S))
+        stalls = await (_RECENT_STALLS.answer(settings.subscription_id, find_stalls) if is_brief else find_stalls())
     internal = await answered(failing_internal_tasks(client, settings.subscription_id))
     cancelled = await answered(cancelled_chords(client, lanes, settings.subscription_id))
     return _with_stalls(surveyed, stalls, internal, cancelled)

@@ -260,3 +260,15 @@ async def test_a_busy_and_healthy_system_raises_no_alarm(desk, monkeypatch):
                     assert await check(desk) == Stalls()
                     checks += 1
     assert checks
+
+
+@pytest.mark.long
+async def test_a_backlog_between_two_chords_does_not_use_up_the_search(desk):
+    def later(number):
+        return echo.s(number).set(countdown=3600)
+
+    async with desk.working():
+        for signatures in ([chord([later(0)], echo.s())], map(later, range(350)), [chord([later(0)], echo.s())]):
+            await desk.send(*signatures)
+            await until_sent(desk)
+    assert await check(desk, most=250) == Stalls()
