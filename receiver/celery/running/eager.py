@@ -18,7 +18,7 @@ from receiver.app.exactly_once import takes_tx
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MAPS, is_exactly_once
 from receiver.celery.sending import blocks
-from receiver.celery.tracer import awaiting
+from receiver.celery.tracer import aio_pool, awaiting
 from receiver.receipts.held import is_holding
 
 _BEFORE_COMMIT: Final = (
@@ -42,6 +42,7 @@ def applying(applied: Any, args: Any, kwargs: Any, options: Mapping[str, object]
             yield
             return
         _prepare(celery)
+        awaiting.prepare_hooks(applied)  # a test may have mocked them during an earlier call
         name = celery.signature(kwargs["task"]).task if applied.name in MAPS and kwargs else applied.name
         if celery.conf.task_always_eager:
             _warn_before_commit(name)
@@ -64,6 +65,7 @@ def _warn_before_commit(name: str) -> None:
 
 def _prepare(celery: Any) -> None:
     """Prepare all tasks, because Celery calls errbacks and the tasks of maps without `apply`."""
+    aio_pool.bypass()
     for task in [task for task in celery.tasks.values() if task not in _prepared]:
         if not inspect.isroutine(task.run):
             continue  # a test has mocked it, and would remove our wrapper with its mock

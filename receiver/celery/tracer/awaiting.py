@@ -1,4 +1,4 @@
-"""Await an `async def` task, whose coroutine Celery would take for its value.
+"""Await an `async def` task, whose coroutine Celery would take for its value, and such hooks, which it would drop.
 
 Only Celery's own call is awaited, and any other caller gets the coroutine. That happens right around the function, so
 that `autoretry_for` and `pydantic` see its real outcome. A custom `__call__` gets the coroutine, and must run it.
@@ -36,6 +36,8 @@ task a base class with an `async def __call__`, or move the work of `__call__` i
 _INLINE_CALLERS: Final = ("celery.app.builtins", "celery.backends.base")
 """These modules call a map's item and an errback, which have no request of their own."""
 _WRAPPERS: Final = ("celery.", "sentry_sdk.", __name__)
+_HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
+_HOOK_CALLERS: Final = ("celery.", "receiver.celery.")
 
 APPLIED: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
 """The name of the task that is called eagerly."""
@@ -45,10 +47,11 @@ _prepared: Final[WeakSet[Any]] = WeakSet()
 
 
 def prepare(task: Any) -> None:
-    """Let Celery's calls of an async task await it. A plain task stays as it is. Call this before it has a tracer."""
+    """Let Celery's calls of an async task or hook await it. Plain ones stay as they are. Call this before tracing."""
     if task in _prepared:
         return
     _prepared.add(task)
+    prepare_hooks(task)
     name = name_of_function(task)
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
@@ -59,8 +62,47 @@ def prepare(task: Any) -> None:
         cell.cell_contents = _awaiting(task, cell.cell_contents)
     else:
         setattr(task, name, _awaiting(task, function))
-    # Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several.
+    share_request(task)
+
+
+def prepare_hooks(task: Any) -> None:
+    """Wrap the async hooks that are not wrapped yet. A test's mock stays as it is."""
+    for name in _HOOKS:
+        hook = getattr(task, name)
+        if (inspect.ismethod(hook) or inspect.isfunction(hook)) and _may_be_async(hook, set()):
+            _await_hook(task, name)
+
+
+def share_request(task: Any) -> None:
+    """Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several."""
     task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _ident
+
+
+def _await_hook(task: Any, name: str) -> None:
+    """Let Celery's calls of a hook await it, so that its exception reaches Celery as that of a plain hook does."""
+    of_instance = vars(task).get(name)
+
+    class Awaiting(partial[object]):
+        """A partial, because `iscoroutinefunction` looks through one."""
+
+        def __call__(self, /, *args: object, **kwargs: object) -> object:
+            caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - documented
+            value = (of_instance or _method_of(task, name))(*args, **kwargs)
+            return awaited(value) if caller.startswith(_HOOK_CALLERS) else value
+
+    setattr(task, name, Awaiting(getattr(task, name)))
+    share_request(task)
+
+
+def _method_of(task: Any, name: str) -> Any:
+    """Look it up for each call, because a test can patch the class at any time."""
+    found = inspect.getattr_static(task.__class__, name)
+    return found.__get__(task, task.__class__) if hasattr(found, "__get__") else found
+
+
+def awaited(value: object) -> object:
+    """Return the value of a coroutine that has not started, and any other value as it is."""
+    return _await(value) if is_unstarted(value) else value
 
 
 def name_of_function(task: Any) -> str:
@@ -116,7 +158,7 @@ def _awaiting(task: Any, function: Callable[..., object]) -> Callable[..., objec
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             is_from_celery = _claim_call(task)
             value = function(*args, **kwargs)
-            return _await(value) if is_from_celery and is_unstarted(value) else value
+            return awaited(value) if is_from_celery else value
 
     return update_wrapper(Awaiting(function), function)
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import inspect
-import threading
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
 
 from celery.app.trace import TraceInfo
 
@@ -16,11 +14,15 @@ from receiver.celery.database import database_variables
 from receiver.celery.messages import steps
 from receiver.celery.messages.conversion import MAPS, id_label_of, is_idempotent, is_once
 from receiver.celery.sending import collecting
+from receiver.celery.tracer.closure import wrap_function
 from receiver.receipts import runs
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.current import RunningAttempt
     from receiver.celery.messages.conversion import Message
+
+_FAILED: Final[ContextVar[runs.Run | None]] = ContextVar("receiver_celery_failed", default=None)
+"""The run whose task has failed, for its hooks. An async one can run in another thread."""
 
 
 class CeleryRun(runs.Run):
@@ -37,13 +39,11 @@ class CeleryRun(runs.Run):
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
         self.scope = f"celery {message['headers'].get(steps.NESTING) or 0}"  # stored receipts depend on this text
-        self.failed_in_thread: int | None = None
-        """The thread in which Celery calls the hooks of the task, once that has failed."""
         self.has_called = False
 
     def admit_call(self, used_by: str = "once") -> None:
         """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
-        if self.failed_in_thread == threading.get_ident():
+        if _FAILED.get() is self:
             raise runs.refusal(runs.IN_HOOK.format(used_by))
         super().admit_call(used_by)
         self.has_called = True
@@ -94,29 +94,24 @@ def begin(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str,
 def let_attempt_decide(tracer: Callable[..., object]) -> None:
     """Let a recorded stop replace a task's outcome before the tracer stores that, or sends the next steps.
 
-    Celery has no hook at that point, so this wraps the function that the tracer keeps in its closure. If a library has
-    hidden the tracer, the runner still raises the stop, but only after Celery has seen the task's own outcome.
+    If a library has hidden the tracer, the runner still raises the stop, but only after Celery has seen the task's own
+    outcome.
     """
-    original = inspect.unwrap(tracer)
-    if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:
-        return
-    cell = (original.__closure__ or ())[original.__code__.co_freevars.index("fun")]
-    function = cell.cell_contents
+    wrap_function(tracer, _call_in_attempt)
 
-    def call(*args: object, **kwargs: object) -> object:
-        attempt = ATTEMPT.get()
-        value = call_to_end(attempt, partial(function, *args, **kwargs))
-        if attempt is not None:
-            attempt.transactions.reopen()
-        return value
 
-    cell.cell_contents = call
+def _call_in_attempt(call: Callable[[], object]) -> object:
+    attempt = ATTEMPT.get()
+    value = call_to_end(attempt, call)
+    if attempt is not None:
+        attempt.transactions.reopen()
+    return value
 
 
 def note_failure() -> None:
     """Refuse `once` for the rest of the running attempt."""
     if (run := _current()) is not None:
-        run.failed_in_thread = threading.get_ident()
+        _FAILED.set(run)
         run.attempt.transactions.abort()
 
 

@@ -26,6 +26,7 @@ from orbit.sdk.runner.handlers import Withdrawn, WorkerCancelled, WorkerFailure
 from receiver.app.retries import TASK_RAISED
 from receiver.celery.messages import envelope, first_sent, large, steps
 from receiver.celery.messages.conversion import Message, received
+from receiver.celery.tracer import aio_pool
 from receiver.celery.tracer.receipts import NotingFailure, let_attempt_decide
 from receiver.celery.tracer.stand_in import StandIn
 
@@ -76,6 +77,7 @@ class Run:
         self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
         self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
         if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
+            aio_pool.bypass()
             tracer = trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app, Info=NotingFailure)
             let_attempt_decide(tracer)
             task.__trace__ = tracer

@@ -35,7 +35,7 @@ from receiver.celery.messages.conversion import (
 from receiver.celery.running import announcing, bodies
 from receiver.celery.running.handlers import Handlers
 from receiver.celery.sending import revoking
-from receiver.celery.tracer import awaiting
+from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
@@ -69,6 +69,7 @@ class Tasks:
             self._celery.loader.init_worker()
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's tasks", str(not_imported(error))) from None
+        aio_pool.bypass()
         trace.setup_worker_optimizations(self._celery, Run.hostname)
         for name in (CARRIER, LARGE):
             app.on(name)(self._pass_on)

@@ -8,8 +8,8 @@ JOBS = "tests.support.receiver.looping_jobs"
 
 
 class Project:
-    def __init__(self, dsn, *, with_django, **variables):
-        self._with_django = with_django
+    def __init__(self, dsn, *, with_django, jobs=JOBS, **variables):
+        self._with_django, self._jobs = with_django, jobs
         of_django = {"DJANGO_SETTINGS_MODULE": "tests.support.django_celery.settings", "SITE_DATABASE": dsn.render()}
         self._variables = variables | (of_django if with_django else {"ORBIT_RECEIVER_DSN": dsn.render()})
 
@@ -18,11 +18,12 @@ class Project:
         await _output_of(command)
 
     def worker(self, *options):
-        return self._receiver("work", f"{JOBS}:app", *options)
+        return self._receiver("work", f"{self._jobs}:app", *options)
 
     def script(self, source):
         setup = "import django; django.setup()\n" if self._with_django else ""
-        return ReceiverProcess(f"{setup}from {JOBS} import *\n{source}", variables=self._variables, module=__name__)
+        program = f"{setup}from {self._jobs} import *\n{source}"
+        return ReceiverProcess(program, variables=self._variables, module=__name__)
 
     async def run(self, source):
         return await _output_of(self.script(source))

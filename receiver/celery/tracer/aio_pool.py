@@ -1,0 +1,64 @@
+"""Let Celery's own tracer run the tasks of an application that has installed the one of celery-aio-pool.
+
+That is a copy of an old tracer of Celery, which calls a task in another thread, with another event loop. So an async
+engine would be shared between two loops, and no time limit would reach a task. `awaiting` does its job instead.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+from functools import cache, partial
+from importlib.util import module_from_spec
+from types import FunctionType
+from typing import Any
+
+from celery.app import trace
+
+from receiver.celery.apps import has_transport
+from receiver.celery.tracer import awaiting
+from receiver.celery.tracer.closure import wrap_function
+
+
+def bypass() -> None:
+    """Call this before a tracer is built. Apps with another transport keep the library's tracer."""
+    if (replacement := getattr(sys.modules.get("celery_aio_pool"), "build_async_tracer", None)) is not None:
+        _redirect(replacement)
+
+
+@cache
+def _redirect(replacement: FunctionType) -> None:
+    """Change the function itself, because a wrapper such as Sentry's keeps it, and the library can install it again."""
+    build = partial(_build, _celerys_builder(), _copy_of(replacement, replacement.__globals__))
+    replacement.__defaults__, replacement.__kwdefaults__ = None, {"receiver_build": build}
+    replacement.__code__ = _forward.__code__
+
+
+def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: object) -> object:
+    """This runs with the globals of the library, so it can use none of ours."""
+    return receiver_build(*args, **kwargs)
+
+
+def _build(of_celery: Any, of_library: Any, name: str, task: Any, *args: object, **kwargs: object) -> object:
+    if not has_transport(task.app):
+        return of_library(name, task, *args, **kwargs)
+    tracer = of_celery(name, task, *args, **kwargs)
+    # The library also awaits a coroutine that a plain function returns.
+    awaiting.share_request(task)
+    wrap_function(tracer, lambda call: awaiting.awaited(call()))
+    return tracer
+
+
+def _celerys_builder() -> Callable[..., object]:
+    """Return Celery's `build_tracer`. The application has overwritten it, so its module is executed once more."""
+    spec = trace.__spec__
+    module = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return partial(_copy_of(inspect.unwrap(module.build_tracer), vars(trace)), Info=trace.TraceInfo)
+
+
+def _copy_of(function: Any, its_globals: dict[str, Any]) -> FunctionType:
+    copy = FunctionType(function.__code__, its_globals, argdefs=function.__defaults__)
+    copy.__kwdefaults__ = function.__kwdefaults__
+    return copy

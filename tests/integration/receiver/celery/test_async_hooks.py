@@ -1,0 +1,115 @@
+"""Hooks of Celery's tasks that are `async def`."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock, patch
+
+import pytest
+from celery import Task
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+
+from receiver import once
+from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+
+# ruff: noqa: F811 - fixtures
+
+HOOKS = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
+
+
+def base_class(calls, *, is_async=True, raises_in=None, loops=None):
+    def hook(name):
+        def plain(self, *_):
+            assert self.request.id is not None
+            calls.append(name)
+            if name == raises_in:
+                raise OSError
+
+        async def awaited(self, *_):
+            await asyncio.sleep(0)
+            if loops is not None:
+                loops.add(asyncio.get_running_loop())
+            plain(self)
+
+        return awaited if is_async else plain
+
+    return type("Base", (Task,), {name: hook(name) for name in HOOKS})
+
+
+def retries_once(self, fails):
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+    if fails:
+        raise KeyError
+
+
+@pytest.mark.parametrize("is_eager", [False, True])
+async def test_each_hook_is_awaited_on_the_loop_of_the_tasks(site, is_eager):
+    loops = set()
+
+    async def awaited(self, fails):
+        loops.add(asyncio.get_running_loop())
+        retries_once(self, fails)
+
+    base = base_class(site.calls, loops=loops)
+    for call in (site.task(awaited, bind=True, base=base).s(False), site.task(retries_once, bind=True, base=base).s(1)):
+        await (asyncio.to_thread(call.apply) if is_eager else site.ended(call))
+    retried = ["before_start", "on_retry", "before_start"]
+    assert site.calls == [*retried, "on_success", "after_return", *retried, "on_failure", "after_return"]
+    assert len(loops) == 1
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+@pytest.mark.parametrize("name", HOOKS)
+async def test_one_that_raises_has_the_effect_of_a_plain_one(site, name):
+    async def observe(is_async):
+        calls = []
+        task = site.task(retries_once, bind=True, base=base_class(calls, is_async=is_async, raises_in=name))
+        result = await site.ended(task.s(name == "on_failure"))
+        return calls, await site.state(result.id), [(event.state, event.error_code) for event in site.events]
+
+    observed = await observe(is_async=True)
+    assert name in observed[0]
+    assert observed == await observe(is_async=False)
+
+
+@pytest.mark.long
+async def test_those_of_an_exactly_once_body_are_awaited(site):
+    await site.ended(site.task(lambda: site.calls.append("body"), exactly_once=True, base=base_class(site.calls)).s())
+    assert site.calls == ["before_start", "body", "on_success", "after_return"]
+
+
+async def test_the_application_still_gets_the_coroutine_and_can_mock_the_hook(site):
+    class Base(base_class(site.calls)):
+        async def on_success(self, *arguments):
+            await super().on_success(*arguments)
+            await self.on_retry()
+
+    task = site.task(lambda: None, base=Base)
+    with patch.object(task, "before_start", Mock()):
+        await asyncio.to_thread(task.apply, throw=True)
+    site.calls.clear()
+    await asyncio.to_thread(task.apply, throw=True)
+    assert site.calls == ["before_start", "on_success", "on_retry", "after_return"]
+    with patch.object(Base, "on_success", AsyncMock()) as mock:
+        await asyncio.to_thread(task.apply, throw=True)
+    mock.assert_awaited_once()
+
+
+async def test_a_hook_cannot_take_the_receipt_of_a_task_that_has_failed(site):
+    engine = create_async_engine(site.shop.dsn.replace("mysql:", "mysql+aiomysql:", 1).partition("?")[0])
+
+    @once(session=async_sessionmaker(engine))
+    async def write(session):
+        site.calls.append("written")
+
+    class Base(Task):
+        async def on_failure(self, *_):
+            try:
+                await write()
+            except Exception as error:  # noqa: BLE001
+                site.calls.append(str(error))
+            await engine.dispose()
+
+    await site.ended(site.task(lambda: 1 / 0, base=Base).s())
+    (refusal,) = site.calls
+    assert "hook" in refusal
