@@ -303,7 +303,7 @@ $(peers): $(installed)
 	@touch $@
 
 .PHONY: bench
-bench: $(peers) ## Measure Orbit against others, side by side; BENCH=apply runs one (docs/benchmarks.md)
+bench: $(peers) ## Measure Orbit against others, side by side; BENCH=steady runs one (docs/benchmarks.md)
 	@python -m bench $(BENCH)
 
 .PHONY: demo

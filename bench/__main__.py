@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import signal
 import sys
+import time
+import traceback
 from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from pathlib import Path
-from pkgutil import iter_modules
 
 import click
 
 from bench import benchmarks
+from bench.benchmarks import NAMES
 from bench.harness.against import against as against_code
+from bench.harness.against import short_name
 from bench.harness.agent import AgentFailed
 from bench.harness.machine import describe
 from bench.harness.peer import Missing
+from bench.harness.results import ResultFile
 from bench.harness.rounds import ROUNDS, Run
-from bench.report import ALL_SHOWN, RESULTS
+from bench.report import RESULTS
 from bench.report import main as report
-
-NAMES = sorted(module.name for module in iter_modules(benchmarks.__path__))
 
 BUSY = 0.1
 """If other programs use more than this share of the CPU time, the results are not reliable."""
@@ -31,9 +33,8 @@ BUSY = 0.1
 @click.option(
     "--rounds",
     envvar="BENCH_ROUNDS",
-    default=ROUNDS,
-    show_default=True,
-    help="Number of rounds. Each side is measured once in each.",
+    type=click.IntRange(min=1),
+    help="Number of rounds, instead of each benchmark's own. Each side is measured once in each.",
 )
 @click.option(
     "--scale",
@@ -46,10 +47,7 @@ BUSY = 0.1
     "--against", envvar="BENCH_AGAINST", help="Compare with the code of this commit instead of other systems."
 )
 @click.option(
-    "--cases",
-    envvar="BENCH_CASES",
-    default="",
-    help="Measure only these cases, with semicolons between them; `shown` means those of docs/benchmarks.md.",
+    "--cases", envvar="BENCH_CASES", default="", help="Measure only these cases, with semicolons between them."
 )
 @click.option(
     "--results",
@@ -58,55 +56,59 @@ BUSY = 0.1
     help="Folder for the results.",
 )
 def main(
-    names: tuple[str, ...], *, rounds: int, scale: float, against: str | None, cases: str, results: Path | None
+    names: tuple[str, ...], *, rounds: int | None, scale: float, against: str | None, cases: str, results: Path | None
 ) -> None:
-    """Run some benchmarks, or all if no NAME is given.
+    """Run some benchmarks, or all if no NAME is given. One that fails does not stop the others.
 
-    Complete runs save their results in bench/results. Trials with fewer rounds, fewer cases or less work only save
-    them with --results.
+    A complete benchmark saves its results in bench/results, and updates docs/benchmarks.md. Trials with fewer than
+    three rounds, single cases or another scale, and comparisons with a commit, only save them with --results.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that everything is cleaned up
-    if results is None and rounds >= ROUNDS and scale >= 1 and not cases:
+    chosen = tuple(case.strip() for case in cases.split(";") if case.strip())
+    if results is None and (rounds or ROUNDS) >= ROUNDS and scale == 1 and not chosen and against is None:
         results = RESULTS
-    missing = []
-    for name in names or (ALL_SHOWN if cases == "shown" else NAMES):
-        machine = describe()
-        if float(machine["busy_before"]) > BUSY:
-            click.echo(f"{name}: other programs use this machine now, so the results will vary", err=True)
+    took_s, failed = {}, []
+    for name in names or NAMES:
+        begun = time.monotonic()
         try:
-            with _run(name, against, rounds, scale, _chosen(name, cases)) as run:
-                import_module(f"{benchmarks.__name__}.{name}").measure(run)
-        except (Missing, ModuleNotFoundError) as error:
-            # Continue with the other benchmarks. `make bench` installs the modules.
+            _measure(name, rounds=rounds, scale=scale, commit=against, cases=chosen, results=results)
+        except (AgentFailed, Missing, ModuleNotFoundError) as error:
             click.echo(f"{name}: {error}", err=True)
-            missing.append(name)
-        except AgentFailed as error:
-            raise click.ClickException(f"{name}: {error}") from error
-        else:
-            if unknown := set(run.cases) - {result["case"] for result in run.results}:
-                raise click.ClickException(f"{name} has no such case: {'; '.join(sorted(unknown))}")
-            if results is not None:
-                run.say(f"results in {run.save(results, machine)}")
-    if results == RESULTS:
-        report()
-    if missing:
-        raise click.ClickException(f"not measured, because something is missing: {', '.join(missing)}")
+            failed.append(name)
+        except Exception:  # noqa: BLE001 - a long run must not lose the other benchmarks
+            traceback.print_exc()
+            failed.append(name)
+        took_s[name] = time.monotonic() - begun
+        click.echo(f"{name}: {'failed after' if name in failed else 'took'} {took_s[name]:.0f} s", err=True)
+        if results == RESULTS:
+            report()
+    if len(took_s) > 1:
+        each = ", ".join(f"{name} {seconds:.0f} s" for name, seconds in took_s.items())
+        click.echo(f"{sum(took_s.values()) / 60:.1f} minutes in all: {each}", err=True)
+    if failed:
+        raise click.ClickException(f"not measured completely: {', '.join(failed)}")
 
 
-def _chosen(name: str, cases: str) -> tuple[str, ...]:
-    if cases != "shown":
-        return tuple(case.strip() for case in cases.split(";") if case.strip())
-    if name not in ALL_SHOWN:
-        raise click.UsageError(f"docs/benchmarks.md shows no case of {name}")
-    return ALL_SHOWN[name]
-
-
-def _run(
-    name: str, commit: str | None, rounds: int, scale: float, cases: tuple[str, ...]
-) -> AbstractContextManager[Run]:
+def _measure(
+    name: str, *, rounds: int | None, scale: float, commit: str | None, cases: tuple[str, ...], results: Path | None
+) -> None:
+    machine = describe()
+    if float(machine["busy_before"]) > BUSY:
+        click.echo(f"{name}: other programs use this machine now, so the results will vary", err=True)
+    module = import_module(f"{benchmarks.__name__}.{name}")
+    rounds = rounds or int(getattr(module, "ROUNDS", ROUNDS))
+    commit = None if commit is None else short_name(commit)
+    stem = name if commit is None else f"{name}-against-{commit}"
+    file = None if results is None else ResultFile(results / f"{stem}.json", machine, scale)
+    running: AbstractContextManager[Run]
     if commit is None:
-        return nullcontext(Run(name, rounds=rounds, scale=scale, cases=cases))
-    return against_code(name, commit, rounds=rounds, scale=scale, cases=cases)
+        running = nullcontext(Run(name, rounds=rounds, scale=scale, cases=cases, file=file))
+    else:
+        running = against_code(name, commit, rounds=rounds, scale=scale, cases=cases, file=file)
+    with running as run:
+        module.measure(run)
+    if unknown := set(cases) - run.measured:
+        raise Missing(f"there is no such case: {'; '.join(sorted(unknown))}")
 
 
 if __name__ == "__main__":

@@ -109,11 +109,7 @@ class Project(System):
             wait_until(have_run, f"{count} tasks run", TASK_S, poll_s=0.1)
             cpu_ms, used = self.cpu_ms(cpu, count), self._statements() - sent
         self._check_credits(count)
-        values = {
-            "CPU ms": cpu_ms["celery"] + cpu_ms["redis"] + cpu_ms["mysqld"],
-            "the worker's CPU ms": cpu_ms["celery"],
-            "MySQL's CPU ms": cpu_ms["mysqld"],
-        }
+        values = {"CPU ms": cpu_ms["celery"] + cpu_ms["redis"] + cpu_ms["mysqld"]}
         return Sample(values, cpu_ms, {"statements": used.total() / count})
 
     def _statements(self) -> Counter[str]:

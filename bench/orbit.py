@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from bench.harness.meters import statements
 from bench.harness.system import System
-from orbit.protocol.json.values import new_id
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import admin_cursor
-from orbit.sandbox.node import Node
 from orbit.sandbox.stack import Sandbox, open_sandbox
 from orbit.sdk import OrbitClient
 from receiver.setup.install import init
@@ -45,19 +43,6 @@ class Orbit(System):
         others = {name: value for name, value in os.environ.items() if not name.startswith("ORBIT_")}
         super().__init__(others | sandbox.exports(), folder, {"node": sandbox.node.pid, "mysqld": sandbox.server.pid})
         self.sandbox = sandbox
-
-    @contextmanager
-    def another_node(self) -> Iterator[str]:
-        """Run one more node on the same database until the context ends. Yields its URL."""
-        folder = self.folder / new_id()
-        folder.mkdir()
-        environ = self.environ | {"ORBIT_MYSQL_DSN": self.sandbox.platform_dsn.render()}
-        node = Node(environ, folder, log_to_stderr=False)
-        try:
-            with self.counting("node", node.pid):
-                yield node.url
-        finally:
-            node.stop()
 
     def call(self, what: Callable[[OrbitClient], Awaitable[T]]) -> T:
         """Make one call of the SDK in this process."""

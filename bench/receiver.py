@@ -19,7 +19,6 @@ from bench.harness.agent import ROOT, AgentFailed
 from bench.harness.peer import wait_until
 from orbit.protocol.json.values import new_id
 from orbit.sandbox.processes.child import end, spawn, tail
-from receiver.settings import DEFAULT_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -126,23 +125,6 @@ class Receiver:
             )
         for first in range(1, count, COPIES):
             self._copy(min(COPIES, count - first), *made)
-
-    def disturb(self, every: int) -> None:
-        """Of so many waiting events, make one a duplicate and one stale."""
-        for rest, table, values in (
-            (0, "receiver_inbox (consumer_name, queue_id, event_id, event, event_sha256, applied, accepted_at)",
-             "event_id, event, SHA2(event, 256), 1, NOW()"),
-            (1, "receiver_task_views", "task_id, 99, delivery_id, 'CANCELLED', NULL, 1, NOW(), NOW()"),
-        ):  # fmt: skip
-            self._orbit.sql(
-                f"INSERT INTO {self._orbit.sandbox.receiver_dsn.database}.{table} SELECT %s, queue_id, {values}"
-                " FROM deliveries JOIN events USING (event_id)"
-                " WHERE subscription_id = %s AND state = 'PENDING' AND MOD(delivery_no, %s) = %s",
-                self._environ.get("RECEIVER_NAME", DEFAULT_NAME),
-                self.subscription_id,
-                every,
-                rest,
-            )
 
     def until_committed(self, count: int) -> None:
         """Wait until this number of events, counted from the start, is committed."""

@@ -24,6 +24,8 @@ APP: Final = "bench.agents.dashboard:app"
 STORED_SPAN: Final = timedelta(days=6)
 """The worker removes tasks after a week."""
 WAITING_SPAN: Final = timedelta(minutes=30)
+ROUTINE_S: Final = 900.0
+"""The deadline for a worker that must go through all copies."""
 
 
 class Call(NamedTuple):
@@ -156,7 +158,7 @@ class Shop:
         return Originals(self.admin, {ids[call]: share for call, share in shares.items()})
 
     def _until_none(self, query: str, what: str) -> None:
-        wait_until(lambda: not self._sql(query), what, poll_s=0.5)
+        wait_until(lambda: not self._sql(query), what, ROUTINE_S, poll_s=0.5)
 
     def _sql(self, text: str, *values: Any) -> Any:
         """Return the first value of the answer, if it has one."""

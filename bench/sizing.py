@@ -53,7 +53,7 @@ def _place(orbit: Orbit, orders: int) -> None:
         orbit.agent("worker", str(AT_A_TIME)),
         running_receiver(orbit, shop, RECEIVER_HANDLER="bench.agents.on_result:payments") as receiver,
     ):
-        shop.call("rush", orders=orders, concurrency=AT_A_TIME)
+        shop.call("rush", orders=orders)
         receiver.until_acknowledged()
     orbit.sql(f"DROP TABLE {ours}.placed")
 

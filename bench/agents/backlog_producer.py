@@ -16,7 +16,7 @@ from bench.harness.agent import serve
 KEY_EVERY: Final = 10
 
 
-def _send(path: str, tasks: int, seconds: float, kinds: int, keys: int) -> dict[str, Any]:
+def _send(path: str, tasks: int, seconds: float, keys: int) -> dict[str, Any]:
     """Send the tasks. The kinds take turns, and so do the keys, if there are any. Answer how many tasks have a key."""
     keyed = range(0, tasks, KEY_EVERY) if keys else range(0)
     with transaction.atomic():
@@ -30,7 +30,7 @@ def _send(path: str, tasks: int, seconds: float, kinds: int, keys: int) -> dict[
 
             for number in range(tasks):
                 options = {"concurrency_key": f"account-{number // KEY_EVERY % keys}"} if number in keyed else {}
-                TASKS[number % kinds].apply_async((path, number, seconds), **options)
+                TASKS[number % len(TASKS)].apply_async((path, number, seconds), **options)
     return {"keyed": len(keyed)}
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import time
 from typing import Any
 
 from msgspec import Raw
 
-from bench.harness.work import produce, side_by_side, timed
+from bench.harness.agent import serve
+from bench.harness.work import side_by_side, timed
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.sdk import OrbitClient
@@ -21,25 +21,16 @@ async def main() -> None:
     async with OrbitClient.from_environment(os.environ) as client:
         submitted: list[str] = []
 
-        def task(payload: dict[str, Any], handler: str = "bench") -> SubmitTask:
-            return SubmitTask(
-                queue_id=client.credentials.queue_id,
-                handler=handler,
-                handler_version="v1",
-                payload_version="v1",
-                payload=Raw(json.dumps(payload).encode()),
-            )
-
-        async def submit_one(payload: dict[str, Any]) -> None:
-            await client.submit_task(new_id(), task(payload))
-
-        async def submit_many(payloads: list[dict[str, Any]]) -> None:
-            for result in await client.submit_many([(new_id(), task(payload)) for payload in payloads]):
-                if isinstance(result, Exception):
-                    raise result
+        task = SubmitTask(
+            queue_id=client.credentials.queue_id,
+            handler="nobody",
+            handler_version="v1",
+            payload_version="v1",
+            payload=Raw(b"{}"),
+        )
 
         async def prepare_one(_: int) -> None:
-            submitted.append((await client.submit_task(new_id(), task({}, "nobody"))).task.task_id)
+            submitted.append((await client.submit_task(new_id(), task)).task.task_id)
 
         async def prepare(tasks: int, concurrency: int) -> dict[str, Any]:
             """Submit tasks without a worker. Their cancellation makes one event for each."""
@@ -59,7 +50,7 @@ async def main() -> None:
                 await asyncio.sleep(pause_s)
             return begun
 
-        await produce(submit_one, submit_many, prepare=prepare, cancel=cancel, cancel_slowly=cancel_slowly)
+        await serve(prepare=prepare, cancel=cancel, cancel_slowly=cancel_slowly)
 
 
 if __name__ == "__main__":

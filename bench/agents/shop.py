@@ -6,16 +6,18 @@ import asyncio
 import os
 import sys
 import time
+from typing import Any
+from uuid import uuid4
 
 from sqlalchemy import make_url, text
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from bench.harness.work import run_shop
+from bench.harness.agent import serve
+from bench.harness.work import side_by_side
 from receiver import outbox
 
 ORDER = text("INSERT INTO placed (order_key, paid) VALUES (:key, FALSE)")
-ONE = text("SELECT 1 FROM placed WHERE order_key = :key AND NOT paid")
-ANY = text("SELECT 1 FROM placed WHERE NOT paid LIMIT 1")
+UNPAID = text("SELECT 1 FROM placed WHERE NOT paid LIMIT 1")
 
 
 async def main(connections: int) -> None:
@@ -28,11 +30,18 @@ async def main(connections: int) -> None:
             await connection.execute(ORDER, {"key": key})
             await connection.execute(outbox.task("bench", {"at": time.monotonic()}, key=key))
 
-    async def is_paid(key: str | None) -> bool:
+    async def are_paid() -> bool:
         async with engine.begin() as connection:
-            return not await connection.scalar(ANY if key is None else ONE, {"key": key})
+            return not await connection.scalar(UNPAID)
 
-    await run_shop(place, is_paid)
+    async def rush(orders: int) -> dict[str, Any]:
+        """Place orders as fast as possible, and wait for their results."""
+        await side_by_side(place, (uuid4().hex for _ in range(orders)), connections)
+        while not await are_paid():  # noqa: ASYNC110 - a database has no event
+            await asyncio.sleep(0.05)
+        return {}
+
+    await serve(rush=rush)
     await engine.dispose()
 
 

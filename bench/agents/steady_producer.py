@@ -1,10 +1,9 @@
-"""An application that sends empty tasks at random times. They are Celery's, unless it is given `django-tasks-db`."""
+"""An application that sends empty Celery tasks at random times."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -47,25 +46,21 @@ async def send(
     return {"sent": sent, "get_ms": [one.result() for one in gets]}
 
 
-def _kinds(arguments: list[str]) -> list[Callable[[str, int], Any]]:
+def _kinds() -> list[Callable[[str, int], Any]]:
     if "DJANGO_SETTINGS_MODULE" in os.environ:
         import django
 
         os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # the event loop has nothing else to do, so a query may block it
         django.setup()
-    if arguments != ["django-tasks-db"]:
-        from bench.peers.celery_steady import TASKS
+    from bench.peers.celery_steady import TASKS
 
-        return [task.delay for task in TASKS]
-    from bench.peers.tasks_db_steady import empty
-
-    return [empty.enqueue]
+    return [task.delay for task in TASKS]
 
 
 def main() -> None:
     """Send until stdin closes. The kinds take turns."""
     with ThreadPoolExecutor(16) as getters:
-        asyncio.run(serve(send=partial(send, cycle(_kinds(sys.argv[1:])), getters)))
+        asyncio.run(serve(send=partial(send, cycle(_kinds()), getters)))
 
 
 if __name__ == "__main__":

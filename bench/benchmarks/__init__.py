@@ -1,1 +1,16 @@
-"""One file for each benchmark. `measure(run)` runs it, and the docstring says what it compares."""
+"""One module for each benchmark. Each has `measure(run)`, and may have its own number of `ROUNDS`."""
+
+from typing import Final
+
+NAMES: Final = (
+    "handler",
+    "django_handler",
+    "pipeline",
+    "first_time",
+    "steady",
+    "application",
+    "once",
+    "distance",
+    "dashboard",
+)
+"""In the order of a run. The dashboard comes last, because its large tables keep the disk busy afterwards."""

@@ -8,10 +8,6 @@ and prefetches as it does by default. `receiver work` has no result backend, and
 Memory is the proportional set size (PSS) of whole process trees after each round, because forks share pages. "worker"
 is the process that runs the tasks, with its children, of which an embedded node is one; "all" adds the servers.
 Statements and commits are those of one task, as MySQL counts them, without those of the application that sends it.
-
-django-tasks-db runs the same mix with 8 workers, in another database of the same MySQL server. The idle side keeps
-looking for work while the other is measured. A separate Orbit gets a new server, and so does the embedded one that it
-is compared with, because a server gets faster as it warms up.
 """
 
 from __future__ import annotations
@@ -20,38 +16,30 @@ from collections import Counter
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from importlib.metadata import version
-from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.embedded import running_embedded
 from bench.harness.meters import pss_mib
 from bench.harness.mix import KINDS
 from bench.harness.rounds import Run, Sample, Side
-from bench.orbit import run_folder, running_orbit
+from bench.orbit import run_folder
 from bench.peers.celery_process import running_celery
 from bench.peers.redis import running_redis
-from bench.peers.tasks_db import running_tasks_db
-from bench.receiver import running_receiver
 from orbit.sandbox.mysql.server import Database
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from bench.embedded import Embedded
     from bench.harness.agent import Agent
     from bench.harness.system import System
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
 APP: Final = "bench.peers.celery_mix:app"
-CELERY: Final = "beside Celery on Redis"
-TASKS_DB: Final = "beside django-tasks-db"
-ONE_TASK: Final = "idle, one task"
-SEPARATE: Final = "beside a separate Orbit"
 
 
 class _Application(NamedTuple):
-    """One side. `worker` is the role of the processes that run the tasks, and `statements` counts those of Orbit."""
+    """One side. `worker` is the role of the process that runs the tasks, and `statements` counts those of Orbit."""
 
     system: System
     producer: Agent
@@ -60,46 +48,25 @@ class _Application(NamedTuple):
 
 
 def measure(run: Run) -> None:
-    """Compare rate, memory and the delay of one task."""
+    """Compare rate and memory."""
     run.uses("Celery", f"{version('celery')}, task_acks_late=True, prefork")
-    if run.wants(CELERY, TASKS_DB, ONE_TASK):
-        with running_embedded(run) as system, _embedded(system) as ours:
-            if run.wants(CELERY):
-                with _celery(run) as theirs:
-                    _compare(run, CELERY, {"Orbit": ours, "Celery": theirs})
-            if run.wants(TASKS_DB, ONE_TASK):
-                with _tasks_db(run, system) as theirs:
-                    sides = {"Orbit": ours, "django-tasks-db": theirs}
-                    _compare(run, TASKS_DB, sides)
-                    tasks = run.scaled(6)
-                    run.compare(ONE_TASK, *(Side(name, partial(_trickle, side, tasks)) for name, side in sides.items()))
-    if run.wants(SEPARATE):
-        with running_embedded(run) as system, _embedded(system) as embedded, _separate(run) as separate:
-            _compare(run, SEPARATE, {"embedded": embedded, "separate": separate})
-
-
-def _compare(run: Run, case: str, sides: dict[str, _Application]) -> None:
-    for side in sides.values():
-        _work(side, len(KINDS))  # waits for the start, and opens connections
-    tasks = run.scaled(6) * len(KINDS)
-    run.compare(case, *(Side(name, partial(_work, side, tasks)) for name, side in sides.items()))
+    with _embedded(run) as ours, _celery(run) as theirs:
+        sides = {"Orbit": ours, "Celery": theirs}
+        for side in sides.values():
+            _work(side, len(KINDS))  # waits for the start, and opens connections
+        tasks = run.scaled(5) * len(KINDS)
+        run.compare(
+            "beside Celery on Redis", *(Side(name, partial(_work, side, tasks)) for name, side in sides.items())
+        )
 
 
 @contextmanager
-def _separate(run: Run) -> Iterator[_Application]:
-    with running_orbit(run) as orbit:
-        sandbox = orbit.sandbox
-        with (
-            sender(orbit, sandbox.server, sandbox.receiver_dsn) as producer,
-            running_receiver(orbit, producer, 1, "work", RECEIVER_HANDLER=APP),
-        ):
-            accounts = sandbox.platform_dsn, sandbox.receiver_dsn
-            yield _Application(orbit, producer, "receiver", lambda: sum(map(orbit.statements, accounts), Counter()))
-
-
-@contextmanager
-def _embedded(system: Embedded) -> Iterator[_Application]:
-    with sender(system, system.server, system.dsn) as producer, system.worker(APP):
+def _embedded(run: Run) -> Iterator[_Application]:
+    with (
+        running_embedded(run) as system,
+        sender(system, system.server, system.dsn) as producer,
+        system.worker(APP),
+    ):
         yield _Application(system, producer, "receiver", system.statements)
 
 
@@ -108,12 +75,6 @@ def sender(system: System, server: MySQLServer, dsn: DSN, agent: str = "mix_prod
     assert dsn.database is not None
     own = server.create_account(Database(dsn.database, server.admin.with_database(dsn.database)), ["ALL PRIVILEGES"])
     return system.agent(agent, ORBIT_RECEIVER_DSN=own.render())
-
-
-@contextmanager
-def _tasks_db(run: Run, beside: Embedded) -> Iterator[_Application]:
-    with running_tasks_db(run, beside.server, beside.folder) as system, system.agent("tasks_db_producer") as producer:
-        yield _Application(system, producer, "db_worker", Counter)
 
 
 @contextmanager
@@ -127,10 +88,6 @@ def _celery(run: Run) -> Iterator[_Application]:
         yield _Application(system, producer, "celery", Counter)
 
 
-def _trickle(application: _Application, tasks: int) -> Sample:
-    return Sample({"p50 ms": median(application.producer.call("trickle", tasks=tasks, pause_s=1)["latencies_ms"])})
-
-
 def _work(application: _Application, tasks: int) -> Sample:
     system, producer, worker, statements = application
     before = statements()
@@ -140,8 +97,7 @@ def _work(application: _Application, tasks: int) -> Sample:
     used = statements() - before
     memory = pss_mib({name: pid for name, pid in system.processes.items() if name != producer.name})
     rate = tasks / (took["ended"] - took["begun"])
-    workers_mib = sum(mib for name, mib in memory.items() if name.startswith(worker))
-    values = {"tasks/s": rate, "worker MiB": workers_mib, "all MiB": sum(memory.values())}
+    values = {"tasks/s": rate, "worker MiB": memory[worker], "all MiB": sum(memory.values())}
     if used:
         values |= {"statements": used.total() / tasks, "commits": used["commit"] / tasks}
     return Sample(values, cpu_ms, {f"{name} MiB": mib for name, mib in memory.items()})

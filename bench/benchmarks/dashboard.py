@@ -9,10 +9,8 @@ again wait in the outbox.
 
 from __future__ import annotations
 
-import re
 import shutil
 import time
-import uuid
 from contextlib import ExitStack
 from functools import partial
 from http import HTTPStatus
@@ -21,14 +19,14 @@ from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlencode
 
-from bench.agents.dashboard import NAMES, SLOTS
+from bench.agents.dashboard import NAMES
 from bench.browser import Browser, browsing
 from bench.harness.agent import AgentFailed
 from bench.harness.meters import database_load
 from bench.harness.peer import Missing
 from bench.harness.rounds import Run, Sample, Side
 from bench.orbit import mysql_settings, run_folder
-from bench.shop import CHORD, RETRIED, Shop
+from bench.shop import RETRIED, Shop
 from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.server import admin_cursor
 
@@ -41,9 +39,7 @@ REQUESTS: Final = 5
 """A round takes the median of so many requests."""
 GIB: Final = 1024**3
 BYTES_A_TASK: Final = 15_000
-NO_WORKER: Final = "no worker, "
-WITHOUT_WORKER: Final = ("first page", "all", "scheduled", "waiting", "a rare name", "a queue", "an unknown id")
-"""These pages are measured again when the outbox is full."""
+NO_WORKER: Final = "no worker, first page"
 
 
 class Page(NamedTuple):
@@ -51,16 +47,17 @@ class Page(NamedTuple):
 
     link: str
     pattern: str
-    status: int = HTTPStatus.OK
+
+
+FIRST_PAGE: Final = Page("./", r'(?s)tasks need a person.*ConnectionError at.*id="queues"')
 
 
 class Site(NamedTuple):
-    """One size: its tables, its browser, the account of its web server, and its pages by the names of their cases."""
+    """One size: its tables, its browser, and the account of its web server."""
 
     shop: Shop
     browser: Browser
     user: str
-    pages: Mapping[str, Page]
 
 
 def measure(run: Run) -> None:
@@ -79,44 +76,28 @@ def measure(run: Run) -> None:
         with ExitStack() as workers:
             for shop in shops:
                 workers.enter_context(shop.behind_busy_worker())
-            sites = []
+            sites = [Site(shop, *web.enter_context(browsing(shop.system))) for shop in shops]
             for shop in shops:
                 shop.await_routines()
-                browser, user = web.enter_context(browsing(shop.system))
-                sites.append(Site(shop, browser, user, pages_of(shop.ids, browser)))
-            _compare(run, sites, "", list(sites[0].pages))
-            run.uses("Cancel all", f"{_cancelled_a_second(sites[0].browser):.0f} tasks/s")
-        for shop in shops:
-            shop.fill_outbox()
-        _compare(run, sites, NO_WORKER, WITHOUT_WORKER)
+            pages = [pages_of(shop.ids) for shop in shops]
+            for case in pages[0]:
+                _compare(run, case, sites, [own[case] for own in pages])
+        if run.wants(NO_WORKER):
+            for shop in shops:
+                shop.fill_outbox()
+            _compare(run, NO_WORKER, sites, [FIRST_PAGE] * len(sites))
 
 
-def pages_of(ids: Mapping[Call, str], browser: Browser) -> dict[str, Page]:
-    """Some links come from other pages, as they do for a person."""
-    states = ("scheduled", "waiting", "running", "succeeded", "failed", "needs_review", "cancelled")
-    failed = browser.open(f"list?state=failed&name={NAMES[2]}")
-    cause = failed.found(r'class="cause">(TimeoutError[^<]*)')
-    selection = dict.fromkeys(re.findall(r'name="(run:\w+)"', browser.open("list?state=waiting").html)[:20], "on")
+def pages_of(ids: Mapping[Call, str]) -> dict[str, Page]:
+    """The pages that an operator opens most, and the slowest lists, by the names of their cases."""
     return {
-        "first page": Page("./", r'(?s)tasks need a person.*ConnectionError at.*id="queues"'),
+        "first page": FIRST_PAGE,
         "all": _list(r"shop\.job"),
-        **{state: _list(f'class="state {state}"', state=state) for state in states},
-        "a frequent name": _list(NAMES[0], name=NAMES[0]),
-        "successes of one name in 400": _list(NAMES[15], state="succeeded", name=NAMES[15]),
+        "waiting": _list('class="state waiting"', state="waiting"),
+        "failed": _list('class="state failed"', state="failed"),
         "a rare name": _list(NAMES[-1], name=NAMES[-1]),
-        "a queue": _list('"Queue">mail<', queue="mail"),
-        "the last day": _list('class="state succeeded"', state="succeeded", since="day"),
-        "a cause": _list("TimeoutError", state="failed", name=NAMES[2], cause=cause, place="orbit"),
-        "a second page": Page(browser.open("list").found(r'href="([^"]*)" rel="next"'), r"(?s)shop\.job.*>Newest<"),
-        "flows": _list("It waits for other tasks", flows="only"),
+        "successes of one name in 400": _list(NAMES[15], state="succeeded", name=NAMES[15]),
         "a task by Celery's id": Page(f"task?id={ids[RETRIED]}", "Asked for a retry"),
-        "an unknown id": Page(f"task?id={uuid.uuid4()}", "No task has this id", HTTPStatus.NOT_FOUND),
-        "a flow": Page(f"task?id={ids[CHORD]}", "The chord that it waits for"),
-        "workers": Page("workers", rf"(?s){SLOTS} of {SLOTS}.*state running"),
-        "schedules": Page("schedules", r"shop\.report"),
-        "a confirmation": Page(
-            f"change?{urlencode({'do': 'cancel', **selection})}", rf"Cancel {len(selection)} tasks\?"
-        ),
     }
 
 
@@ -124,19 +105,22 @@ def _list(in_a_row: str, **conditions: str) -> Page:
     return Page(f"list?{urlencode(conditions)}", f"(?s)<tbody>.*{in_a_row}")
 
 
-def _compare(run: Run, sites: Sequence[Site], prefix: str, names: Sequence[str]) -> None:
-    for name in filter(lambda name: run.wants(prefix + name), names):
-        for site in sites:
-            _milliseconds(site.browser, site.pages[name])  # loads the code, and reads the tables' pages into memory
-        sides = [Side(f"{site.shop.stored:,}", partial(_sample, site, site.pages[name])) for site in sites]
-        run.compare(prefix + name, *sides)
+def _compare(run: Run, case: str, sites: Sequence[Site], pages: Sequence[Page]) -> None:
+    if not run.wants(case):
+        return
+    sides = []
+    for site, page in zip(sites, pages, strict=True):
+        _milliseconds(site.browser, page)  # loads the code, and reads the tables' pages into memory
+        sides.append(Side(f"{site.shop.stored:,} tasks", partial(_sample, site, page)))
+    run.compare(case, *sides)
 
 
 def _sample(site: Site, page: Page) -> Sample:
     before = database_load(site.shop.admin, site.user)
     times = [_milliseconds(site.browser, page) for _ in range(REQUESTS)]
     used = database_load(site.shop.admin, site.user) - before
-    return Sample({"ms": median(times)}, facts={name: count / REQUESTS for name, count in used.items()})
+    sample = Sample({"ms": median(times)} | {name: count / REQUESTS for name, count in used.items()})
+    return sample.only("ms", "statements") if page == FIRST_PAGE else sample.only("ms")
 
 
 def _milliseconds(browser: Browser, page: Page) -> float:
@@ -145,15 +129,6 @@ def _milliseconds(browser: Browser, page: Page) -> float:
     seconds = time.monotonic() - begun
     shown.found(page.pattern)
     # The first page also appears if a check has run out of time.
-    if shown.status != page.status or "A check got no answer" in shown.html:
+    if shown.status != HTTPStatus.OK or "A check got no answer" in shown.html:
         raise AgentFailed(f"{page.link} has answered with the status {shown.status}\n{shown.html}")
     return seconds * 1000
-
-
-def _cancelled_a_second(browser: Browser) -> float:
-    """Press "Cancel all" for the waiting tasks, and go on once."""
-    question = browser.open("change?do=cancel&all=on&state=waiting&flows=no")
-    begun = time.monotonic()
-    answer = browser.open("change", question.form)
-    seconds = time.monotonic() - begun
-    return int(answer.found(r"([\d,]+) tasks(?: of [\d,]+)? (?:so far|were cancelled)").replace(",", "")) / seconds

@@ -3,19 +3,17 @@
 A proxy delays each request to MySQL. Processes that get in each other's way then show it before the cores are busy.
 Each sample records the machine's idle CPU time: if that is near zero, the rate is the machine's limit.
 
-Each worker is a `receiver work` with an embedded Orbit, our result backend and two slots. It knows 20 kinds of tasks,
-of which one or all are sent. django-tasks-db gets a `db_worker` for each slot. A sender without the delay commits 20
+Each worker is a `receiver work` with an embedded Orbit, our result backend and two slots. It gets 20 kinds of tasks
+in turn. django-tasks-db gets a `db_worker` for each slot. A sender without the delay commits 20
 tasks of 0.1 s for each slot at once, so ours still have to pass the relay. The rate is that of the starts, without the
 first fifth, during which idle workers notice the backlog. The statements are all of the workers', until each result is
 stored and acknowledged. A round fails unless each task has run once and has its stored result.
 
-With keys, each tenth task has one of five concurrency keys. "Slowed down" makes the delay and the tasks three times as
-long, which leaves CPU time free, and halves the backlog. What a worker does at intervals then adds more statements to
-each task.
+With keys, each tenth task has one of five concurrency keys.
 
-The consumers share one subscription and one node of a separate Orbit. Their handler inserts one row for each result,
-or with "batches" all rows of a group at once. The time lasts from the first delivery of a backlog to its last commit.
-The statements include Orbit's. A round fails unless each result has exactly one row.
+The consumers share one subscription and one node of a separate Orbit. Their handler inserts one row for each result.
+The time lasts from the first delivery of a backlog to its last commit. The statements include Orbit's. A round fails
+unless each result has exactly one row.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.embedded import embedded_on
 from bench.harness.arrivals import waited_ms
-from bench.harness.backlog import KINDS, SLOTS, sustained_rate
+from bench.harness.backlog import SLOTS, sustained_rate
 from bench.harness.consumers import consumers
 from bench.harness.distant import ROUND_TRIP_S, running_proxy
 from bench.harness.idle import cpu_ticks, idle_share
@@ -56,7 +54,10 @@ SENDER: Final = "backlog_producer"
 TASK_S: Final = 0.1
 TASKS_FOR_A_SLOT: Final = 20
 KEYS: Final = 5
-SLOWER: Final = 3
+WORKERS: Final = 8
+MORE_WORKERS: Final = f"{WORKERS} workers"
+TASKS_DB: Final = "beside django-tasks-db"
+WITH_KEYS: Final = "keys"
 FINISH_S: Final = 180
 POLL_S: Final = 0.1
 
@@ -100,15 +101,15 @@ class _Workers:
         self._proxy.call("delay", seconds=0)
         running = self._stack.enter_context(self._start())
         self._stack.enter_context(running.system.counting("proxy", self._proxy.pid))
-        self._work(running, 4, kinds=KINDS, keys=0, slower=1)  # opens connections
+        self._work(running, 4, keys=0)  # opens connections
         return running
 
-    def side(self, name: str, *, kinds: int = KINDS, keys: int = 0, slower: int = 1) -> Side:
+    def side(self, name: str, *, keys: int = 0) -> Side:
         """These workers with one sort of backlog."""
-        turns = self._run.scaled(TASKS_FOR_A_SLOT if slower == 1 else TASKS_FOR_A_SLOT // 2, least=2)
-        return Side(name, lambda: self._work(self._running, turns, kinds=kinds, keys=keys, slower=slower))
+        turns = self._run.scaled(TASKS_FOR_A_SLOT, least=2)
+        return Side(name, lambda: self._work(self._running, turns, keys=keys))
 
-    def _work(self, running: _Running, turns: int, *, kinds: int, keys: int, slower: int) -> Sample:
+    def _work(self, running: _Running, turns: int, *, keys: int) -> Sample:
         """Measure a backlog that has `turns` tasks for each slot."""
         system, producer, admin, user, stored = running
         tasks, skipped = turns * self._slots, max(1, turns // 5) * self._slots
@@ -118,8 +119,8 @@ class _Workers:
         def until_started(count: int) -> None:
             wait_until(lambda: starts.read_bytes().count(b"\n") >= count, f"{count} starts", FINISH_S, poll_s=POLL_S)
 
-        self._proxy.call("delay", seconds=ROUND_TRIP_S * slower)
-        answer = producer.call("send", path=str(starts), tasks=tasks, seconds=TASK_S * slower, kinds=kinds, keys=keys)
+        self._proxy.call("delay", seconds=ROUND_TRIP_S)
+        answer = producer.call("send", path=str(starts), tasks=tasks, seconds=TASK_S, keys=keys)
         begun, load, cpu = time.monotonic(), database_load(admin, user), system.cpu()
         self._sent += tasks
         self._keyed += answer["keyed"]
@@ -145,12 +146,12 @@ class _Workers:
 
 
 def measure(run: Run) -> None:
-    """Compare workers with django-tasks-db and with each other, and then four consumers with one."""
-    _compare_workers(run)
-    for case, handler, events in (("4 consumers", "on_result", 500), ("4 consumers, batches", "batches", 4000)):
-        with ExitStack() as stack:
-            each = run.scaled(events, least=8)
-            run.compare(case, *(consumers(run, stack, count, handler, count * each) for count in (4, 1)))
+    """Compare eight workers with one and with django-tasks-db, and then four consumers with one."""
+    if run.wants(MORE_WORKERS, TASKS_DB, WITH_KEYS):
+        _compare_workers(run)
+    with ExitStack() as stack:
+        events = run.scaled(400, least=8)
+        run.compare("4 consumers", *(consumers(run, stack, count, count * events) for count in (4, 1)))
 
 
 def _compare_workers(run: Run) -> None:
@@ -158,23 +159,14 @@ def _compare_workers(run: Run) -> None:
     with mysql_server() as server, running_proxy(server) as proxy, ExitStack() as lasting:
         run.uses("MySQL", mysql_settings(server.admin))
         ours, theirs = partial(_ours, server, proxy), partial(_tasks_db, run, server, proxy)
-        single, eight = (_Workers(run, lasting, proxy, ours, count) for count in (1, 8))
-
-        def beside_tasks_db(name: str, workers: _Workers, count: int) -> None:
-            with ExitStack() as stack:
-                reference = _Workers(run, stack, proxy, theirs, count).side("django-tasks-db")
-                run.compare(f"{name}, 1 kind", workers.side("Orbit", kinds=1), reference)
-                run.compare(f"{name}, {KINDS} kinds", workers.side("Orbit"), reference)
-
-        beside_tasks_db("1 worker", single, 1)
+        many = _Workers(run, lasting, proxy, ours, WORKERS)
         with ExitStack() as stack:
-            beside_tasks_db("4 workers", _Workers(run, stack, proxy, ours, 4), 4)
-        beside_tasks_db("8 workers", eight, 8)
-        run.compare(f"{KINDS} kinds", eight.side("8 workers"), single.side("1 worker"))
-        run.compare("keys", eight.side("with keys", keys=KEYS), eight.side("without"))
-        slow = eight.side("8 workers", slower=SLOWER)
-        run.compare("slowed down", slow, single.side("1 worker", slower=SLOWER))
-        run.compare("keys, slowed down", eight.side("with keys", keys=KEYS, slower=SLOWER), slow)
+            single = _Workers(run, stack, proxy, ours, 1)
+            run.compare(MORE_WORKERS, many.side(MORE_WORKERS), single.side("1 worker"))
+        with ExitStack() as stack:
+            peer = _Workers(run, stack, proxy, theirs, WORKERS)
+            run.compare(TASKS_DB, many.side(MORE_WORKERS), peer.side("django-tasks-db"))
+        run.compare(WITH_KEYS, many.side("with keys", keys=KEYS), many.side("without"))
 
 
 @contextmanager

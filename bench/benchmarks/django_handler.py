@@ -4,21 +4,24 @@ plain Django inbox that takes one `atomic` for each event."""
 from __future__ import annotations
 
 from importlib.metadata import version
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from bench.benchmarks.handler import CALLERS, CONNECTIONS
-from bench.harness.rounds import Side
 from bench.inbox import running_inbox
 
 if TYPE_CHECKING:
     from bench.harness.rounds import Run
 
+ROUNDS: Final = 5
+
 
 def measure(run: Run) -> None:
     """Compare. Both sides write the same rows."""
     run.uses("Django", f"{version('Django')} with PyMySQL")
-    with running_inbox(run, agent="django_handler") as inbox:
+    with running_inbox(run, "django_handler") as inbox:
         for way in ("text", "ORM"):
-            plain = inbox.plain(run.scaled(2_000, least=32), CONNECTIONS, way, views=True)
-            ours = inbox.handler(run.scaled(4_000, least=CALLERS), CALLERS, way)
-            run.compare(way, ours, Side("Django", plain.measure))
+            run.compare(
+                way,
+                inbox.handler(run.scaled(3_000, least=CALLERS), CALLERS, way),
+                inbox.plain("Django", run.scaled(1_500, least=32), CONNECTIONS, way),
+            )

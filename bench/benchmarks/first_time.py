@@ -5,9 +5,9 @@ The keys are random UUIDs. Messages follow each other on one connection, so the 
 The Celery task has late acknowledgements and stores no result, and its two children keep their connections. Its CPU
 time is that of the worker with its children, of Redis and of MySQL, but not that of the sender.
 
-A table of ten million keys is compared with a new one on the same server: first with a buffer pool that holds it, and
-then with MySQL's default, which holds a small part. Nearly each new key then changes another page, which MySQL can
-write after the round. So its CPU time lasts until all pages are written, while the rate ends with the last COMMIT.
+A table of ten million keys is compared with a new one on the same server. MySQL's default buffer pool holds a small
+part of it. Nearly each new key then changes another page, which MySQL can write after the round. So its CPU time lasts
+until all pages are written, while the rate ends with the last COMMIT.
 """
 
 from __future__ import annotations
@@ -15,25 +15,19 @@ from __future__ import annotations
 import time
 from functools import partial
 from importlib.metadata import version
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bench.harness.meters import server_status
-from bench.harness.peer import wait_until
 from bench.harness.rounds import Run, Side
 from bench.messages import Project
 from bench.orbit import mysql_settings, run_folder
 from bench.peers.redis import running_redis
 from orbit.sandbox import mysql_server
-from orbit.sandbox.mysql.server import admin_cursor
 
-if TYPE_CHECKING:
-    from orbit.mysql.dsn import DSN
-
-MIB: Final = 2**20
+ROUNDS: Final = 5
 WARM_UP: Final = 100
 REFERENCES: Final = {"beside no check": "without", "beside get_or_create": "get_or_create"}
 TASK: Final = "a Celery task"
-POOLS_MIB: Final = {"many keys, large pool": 2048, "many keys, small pool": 128}
+MANY_KEYS: Final = "ten million keys"
 
 
 def measure(run: Run) -> None:
@@ -45,8 +39,8 @@ def measure(run: Run) -> None:
             _compare_checks(run, Project(server, folder))
         if run.wants(TASK):
             _compare_tasks(run, Project(server, folder))
-        if run.wants(*POOLS_MIB):
-            _compare_sizes(run, server.admin, full=Project(server, folder), new=Project(server, folder))
+        if run.wants(MANY_KEYS):
+            _compare_sizes(run, full=Project(server, folder), new=Project(server, folder))
 
 
 def _compare_checks(run: Run, project: Project) -> None:
@@ -68,35 +62,17 @@ def _compare_tasks(run: Run, project: Project) -> None:
         run.compare(TASK, *(Side(way, partial(project.tasks, sender, way, tasks)) for way in ways))
 
 
-def _compare_sizes(run: Run, admin: DSN, *, full: Project, new: Project) -> None:
-    keys, messages = run.scaled(10_000_000, least=1_000), run.scaled(2_000, least=20)
-    _resize_pool(admin, max(POOLS_MIB.values()))  # the filled pages then stay in memory
+def _compare_sizes(run: Run, *, full: Project, new: Project) -> None:
+    keys, messages = run.scaled(10_000_000, least=1_000), run.scaled(1_000, least=20)
     begun = time.monotonic()
-    table_mib = full.fill(keys) / MIB
+    table_bytes = full.fill(keys)
     run.say(f"{keys} keys in {time.monotonic() - begun:.0f} s")
-    pools = " and ".join(f"{pool_mib:,}" for pool_mib in POOLS_MIB.values())
-    run.uses("Many keys", f"{keys:,} in {table_mib:,.0f} MiB with their index, and buffer pools of {pools} MiB")
+    run.uses("Many keys", f"{keys:,} in {table_bytes / 1e9:.1f} GB with their index")
     with full.agent("first_time") as of_full, new.agent("first_time") as of_new:
         sides = (
             Side("full table", partial(full.messages_with_pages, of_full, messages)),
             Side("new table", partial(new.messages_with_pages, of_new, messages)),
         )
-        for case, pool_mib in POOLS_MIB.items():
-            if run.wants(case):
-                _resize_pool(admin, pool_mib)
-                for side in sides:
-                    side.measure()  # reads the upper levels of the indexes
-                run.compare(case, *sides)
-
-
-def _resize_pool(admin: DSN, mib: int) -> None:
-    """MySQL resizes its pool in the background, so this waits for the new size."""
-    with admin_cursor(admin) as cursor:
-        cursor.execute("SET GLOBAL innodb_buffer_pool_size = %s", (mib * MIB,))
-
-    def is_resized() -> bool:
-        status = server_status(admin)
-        size = status["Innodb_buffer_pool_pages_total"] * status["Innodb_page_size"]
-        return round(size / MIB) == mib and not status["Innodb_buffer_pool_resize_status_code"]
-
-    wait_until(is_resized, f"a buffer pool of {mib} MiB", poll_s=0.25)
+        for side in sides:
+            side.measure()  # reads the upper levels of the indexes
+        run.compare(MANY_KEYS, *sides)

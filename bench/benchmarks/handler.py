@@ -1,5 +1,5 @@
-"""A backlog with one UPDATE of the user's table for each event: the receiver with a handler, compared with a plain
-SQLAlchemy inbox that takes one transaction for each event."""
+"""A backlog with one UPDATE of the user's table for each event: the receiver with an async handler, compared with a
+plain SQLAlchemy inbox that takes one transaction for each event."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from bench.inbox import running_inbox
 if TYPE_CHECKING:
     from bench.harness.rounds import Run
 
+ROUNDS: Final = 5
 CALLERS: Final = 256
 CONNECTIONS: Final = 4
 """Both are those of `receiver consume`."""
 
 
 def measure(run: Run) -> None:
-    """Compare. Both sides write the same rows, except in the last case: there the reference keeps no views."""
+    """Compare. Both sides write the same rows, and the UPDATE is an SQL text."""
     run.uses("SQLAlchemy", sqlalchemy.__version__)
-    with running_inbox(run, agent="handler") as inbox:
-        for way, views in (("text", True), ("Core", True), ("ORM", True), ("Core", False)):
-            run.compare(
-                way if views else f"{way}, reference without views",
-                inbox.handler(run.scaled(5_000, least=CALLERS), CALLERS, way),
-                inbox.plain(run.scaled(2_000, least=32), CONNECTIONS, way, views=views),
-            )
+    with running_inbox(run, "handler") as inbox:
+        run.compare(
+            "text",
+            inbox.handler(run.scaled(5_000, least=CALLERS), CALLERS, "text"),
+            inbox.plain("SQLAlchemy", run.scaled(2_000, least=32), CONNECTIONS, "text"),
+        )

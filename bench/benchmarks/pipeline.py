@@ -1,88 +1,58 @@
-"""From events to committed views: Orbit with `receiver consume`, compared with NATS JetStream and the same Store.
+"""`receiver consume` from end to end: a separate Orbit delivers results, which it commits and acknowledges.
 
-With a backlog, both run as fast as they can. Both give sets of up to 256 events to the same store. This shows the
-cost of Orbit's platform compared with a message broker. Further cases show what disturbances and handlers cost. When
-idle, one event at a time is measured from the call that causes it (for Orbit the cancellation of a task, for NATS its
-publication) to the confirmation of its transaction.
-
-NATS does not store tasks. Its producer reports what happened, while Orbit's platform first decides and stores it.
-A single JetStream server also confirms an acknowledgement before it writes it, even with `sync_interval=always`. It
-writes them at most every 100 ms (`updateAcks` and `flushLoop` in nats-server 2.15.0-dev), so a crash can undo them,
-while Orbit commits each first. The receiver for NATS waits for no confirmation, and writes no log.
+With a backlog, it runs as fast as it can. The time lasts from when the subscription is resumed to the last commit. The
+handlers insert one row for each result. For a single result, the time lasts from the call that causes it, which is the
+cancellation of a task, to the confirmation of its transaction.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from functools import partial
-from statistics import quantiles
+from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from bench.harness.rounds import Run, Sample, Side
-from bench.inbox import receiver_account
 from bench.orbit import running_orbit
-from bench.peers.nats import running_nats
 from bench.receiver import running_receiver
 
 if TYPE_CHECKING:
     from bench.harness.agent import Agent
-    from bench.harness.system import System
     from bench.orbit import Orbit
     from bench.receiver import Receiver
 
+ROUNDS: Final = 5
 HANDLER: Final = {"RECEIVER_NAME": "handled", "RECEIVER_HANDLER": "bench.agents.on_result:on_result"}
 BATCHES: Final = {"RECEIVER_NAME": "batched", "RECEIVER_HANDLER": "bench.agents.on_result:batches"}
+WARM_UP: Final = 200
 PAUSE_S: Final = 0.05
-"""The pause between events. It is longer than one event takes, so the system is idle again before the next one."""
+"""The pause between single results. It is longer than one takes, so the system is idle again before the next one."""
 
 
 def measure(run: Run) -> None:
-    """Compare with a backlog and when idle."""
-    events = run.scaled(20_000, least=60)
-    with (
-        running_orbit(run) as orbit,
-        running_nats(run, orbit.folder) as other,
-    ):
-        # Both use the same server, with separate databases.
-        other.environ["ORBIT_RECEIVER_DSN"] = receiver_account(orbit.sandbox.server).render()
-        other.processes["mysqld"] = orbit.sandbox.server.pid
-        with (
-            orbit.agent("producer") as producer,
-            running_receiver(orbit, producer) as receiver,
-            other.agent("nats_producer") as other_producer,
-            other.agent("nats_receiver") as other_receiver,
-        ):
-            ours, theirs = (orbit, producer, receiver), (other, other_producer, other_receiver)
-            _orbit_backlog(orbit, receiver, 20)
-            backlog = Side("Orbit", partial(_orbit_backlog, orbit, receiver, events))
-            run.compare("backlog", backlog, Side("NATS JetStream", partial(_nats_backlog, *theirs, events)))
-            disturbed = partial(_orbit_backlog, orbit, receiver, events // 2, disturbed=True)
-            run.compare("5 % duplicate or stale", Side("Orbit, disturbed", disturbed), backlog)
-            run.compare(
-                "idle, call to committed view",
-                Side("Orbit", lambda: _orbit_idle(*ours, max(2, events // 200))),
-                Side("NATS JetStream", lambda: _nats_idle(*theirs, max(2, events // 200))),
-            )
-            if not run.wants("with a handler", "with a batch handler"):
-                return
-            database = orbit.sandbox.receiver_dsn.database
-            orbit.sql(f"CREATE TABLE {database}.orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(16))")
-            with running_receiver(orbit, producer, 1, **HANDLER) as handling:
-                _orbit_backlog(orbit, handling, 20)
-                handled = partial(_orbit_backlog, orbit, handling, events // 2)
-                run.compare("with a handler", Side("Orbit, handler", handled), backlog)
-            with running_receiver(orbit, producer, 1, **BATCHES) as handling:
-                _orbit_backlog(orbit, handling, 20)
-                handled = partial(_orbit_backlog, orbit, handling, events)
-                run.compare("with a batch handler", Side("Orbit, batch handler", handled), backlog)
+    """Compare a batch function with a handler for each result, and then time single results."""
+    events = run.scaled(6_000, least=60)
+    with running_orbit(run) as orbit, orbit.agent("producer") as producer:
+        # Not the task's id as the key, because both consumers store the result with which a backlog is made.
+        orders = f"{orbit.sandbox.receiver_dsn.database}.orders"
+        orbit.sql(f"CREATE TABLE {orders} (id SERIAL PRIMARY KEY, task_id CHAR(32), state VARCHAR(16))")
+        with running_receiver(orbit, producer, **HANDLER) as handling:
+            _backlog(orbit, handling, WARM_UP)
+            with running_receiver(orbit, producer, **BATCHES) as batching:
+                _backlog(orbit, batching, WARM_UP)
+                run.compare(
+                    "a backlog",
+                    Side("batch function", partial(_backlog, orbit, batching, events)),
+                    Side("async handler", partial(_backlog, orbit, handling, events)),
+                )
+            single = partial(_single, orbit, producer, handling, run.scaled(40, least=2))
+            run.compare("single results", Side("async handler", single))
 
 
-def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int, *, disturbed: bool = False) -> Sample:
+def _backlog(orbit: Orbit, receiver: Receiver, count: int) -> Sample:
+    receiver.until_acknowledged()
     receiver.gather(count)
-    receiver.until_committed(0)  # reads the events with which other cases have made their backlogs
-    if disturbed:
-        receiver.disturb(every=40)
+    receiver.until_committed(0)  # reads the results with which the other side has made its backlogs
     cpu, before = orbit.cpu(), len(receiver.committed)
     receiver.resume()
     begun = time.time()
@@ -92,30 +62,12 @@ def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int, *, disturbed: b
     return Sample({"events/s": count / (ended - begun)}, orbit.cpu_ms(cpu, count))
 
 
-def _nats_backlog(nats: System, producer: Agent, receiver: Agent, count: int) -> Sample:
-    producer.call("prepare", tasks=count, concurrency=64)
-    cpu = nats.cpu()
-    received = receiver.call("receive_in_groups", count=count)
-    took_s = max(received["committed"].values()) - received["begun"]
-    return Sample({"events/s": count / took_s}, nats.cpu_ms(cpu, count))
-
-
-def _orbit_idle(orbit: Orbit, producer: Agent, receiver: Receiver, count: int) -> Sample:
+def _single(orbit: Orbit, producer: Agent, receiver: Receiver, count: int) -> Sample:
     producer.call("prepare", tasks=count, concurrency=8)
+    receiver.until_acknowledged()
+    receiver.until_committed(0)
     cpu, before = orbit.cpu(), len(receiver.committed)
     begun = producer.call("cancel_slowly", pause_s=PAUSE_S)
     receiver.until_committed(before + count)
-    return Sample(_percentiles(begun, receiver.committed), orbit.cpu_ms(cpu, count))
-
-
-def _nats_idle(nats: System, producer: Agent, receiver: Agent, count: int) -> Sample:
-    cpu = nats.cpu()
-    receiver.ask("receive", count=count)
-    begun = producer.call("trickle", tasks=count, pause_s=PAUSE_S)
-    received = receiver.answer()
-    return Sample(_percentiles(begun, received["committed"]), nats.cpu_ms(cpu, count))
-
-
-def _percentiles(begun: Mapping[str, float], ended: Mapping[str, float]) -> dict[str, float]:
-    found = quantiles(((ended[task] - since) * 1000 for task, since in begun.items()), n=100, method="inclusive")
-    return {"p50 ms": found[49], "p99 ms": found[98]}
+    took_ms = [(receiver.committed[task_id] - since) * 1000 for task_id, since in begun.items()]
+    return Sample({"p50 ms": median(took_ms)}, orbit.cpu_ms(cpu, count))

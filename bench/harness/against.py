@@ -1,8 +1,7 @@
 """Compare new code with old code: the reference is then the same benchmark with the code of another commit.
 
-The old code runs in the current environment, with its own servers and processes. It also runs with its own version of
-the benchmark, because benchmarks use modules that are not public. If the benchmark is newer than that commit, it gets
-the files that it lacks, which works if they only use what the commit has.
+The old code runs in the current environment, with its own servers and processes. Both sides have today's benchmark, so
+this works while the benchmark only uses what that commit has.
 """
 
 from __future__ import annotations
@@ -11,71 +10,83 @@ import os
 import shutil
 import subprocess
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from bench.harness.agent import ROOT, Agent
 from bench.harness.peer import Missing
 from bench.harness.rounds import Run, Sample, Side
-from orbit.sandbox.mysql.cache import Cache, cache_root
+from orbit.sandbox.mysql.cache import CACHE_VARIABLE, Cache, cache_root
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
     from pathlib import Path
+
+    from bench.harness.results import ResultFile
+
+SET_UP_S: Final = 1800.0
+"""The deadline for the old code to prepare a case, which can mean to fill large tables."""
 
 
 class Against(Run):
     """A run whose reference is the subject at another commit."""
 
     def __init__(
-        self, name: str, code: Agent, commit: str, *, rounds: int, scale: float, cases: Collection[str]
+        self,
+        name: str,
+        code: Agent,
+        commit: str,
+        *,
+        rounds: int,
+        scale: float,
+        cases: Collection[str],
+        file: ResultFile | None,
     ) -> None:
-        super().__init__(name, rounds=rounds, scale=scale, cases=cases)
-        self.file = f"{name}-against-{commit}.json"
+        super().__init__(name, rounds=rounds, scale=scale, cases=cases, file=file)
         self._code = code
         self._commit = commit
-        self._has_more = True
 
-    def compare(self, case: str, subject: Side, reference: Side) -> None:
+    def compare(self, case: str, subject: Side, reference: Side | None = None) -> None:
         """Compare the subject with its older version, instead of the benchmark's reference."""
         if not self.wants(case):
             return
-        ready = self._code.call("next")["case"] if self._has_more else None
-        while ready is not None and not self.wants(ready):
-            ready = self._code.call("next")["case"]
-        if ready is None:
-            self._has_more = False  # the old code would end at another request
-            self.say(f"{case}: {self._commit} does not have this case")
-            return
-        if ready != case:
+        if self.measured:  # the first case was requested at the start
+            self._code.ask("next")
+        if (ready := self._code.answer(SET_UP_S)["case"]) != case:
             raise RuntimeError(f"the other code measures {ready!r}, but this code measures {case!r}")
         old = Side(f"{subject.name} at {self._commit}", lambda: Sample(**self._code.call("measure")))
         super().compare(case, subject, old)
 
 
-@contextmanager
-def against(name: str, commit: str, *, rounds: int, scale: float, cases: Collection[str]) -> Iterator[Run]:
-    """Return a run of benchmark `name` that compares with this commit. At the end of the context, its processes and
-    files are removed."""
+def short_name(commit: str) -> str:
+    """Return the short hash of a branch, tag or commit. Raises Missing."""
     known = subprocess.run(
         ["git", "rev-parse", "--short", commit], cwd=ROOT, capture_output=True, text=True, check=False
     )
     if known.returncode != 0:
         raise Missing(f"this checkout has no commit {commit}")
-    commit = known.stdout.strip()
-    run_folder = Cache(cache_root(os.environ)).new_run()
+    return known.stdout.strip()
+
+
+@contextmanager
+def against(
+    name: str, commit: str, *, rounds: int, scale: float, cases: Collection[str], file: ResultFile | None
+) -> Iterator[Run]:
+    """Return a run of benchmark `name` that compares with this commit. At the end of the context, its processes and
+    files are removed."""
+    cache = cache_root(os.environ)
+    run_folder = Cache(cache).new_run()
     try:
         root = run_folder.path / "code"
         _check_out(commit, root)
-        for file in ROOT.glob("bench/*/*.py"):
-            if not (copy := root / file.relative_to(ROOT)).exists():
-                copy.parent.mkdir(exist_ok=True)
-                shutil.copy(file, copy)
-        shutil.copytree(ROOT / "toxiproxy", root / "toxiproxy")  # both sides get the same network
+        for package in ("bench", "toxiproxy"):
+            shutil.copytree(ROOT / package, root / package)
         # An embedded node does not import from its working folder, and would otherwise run the installed code.
         paths = filter(None, (str(root), os.environ.get("PYTHONPATH")))
-        environ = os.environ | {"PYTHONPATH": os.pathsep.join(paths)}
-        with Agent("bench.subject", name, str(scale), environ=environ, folder=run_folder.path, root=root) as code:
-            yield Against(name, code, commit, rounds=rounds, scale=scale, cases=cases)
+        environ = os.environ | {"PYTHONPATH": os.pathsep.join(paths), CACHE_VARIABLE: str(cache)}
+        arguments = name, str(scale), *cases
+        with Agent("bench.subject", *arguments, environ=environ, folder=run_folder.path, root=root) as code:
+            code.ask("next")  # so that both sides set themselves up at the same time
+            yield Against(name, code, commit, rounds=rounds, scale=scale, cases=cases, file=file)
     finally:
         run_folder.remove()
 
@@ -83,7 +94,7 @@ def against(name: str, commit: str, *, rounds: int, scale: float, cases: Collect
 def _check_out(commit: str, folder: Path) -> None:
     folder.mkdir()
     archive = subprocess.run(
-        ["git", "archive", commit, "orbit", "receiver", "bench", "schema.sql"],
+        ["git", "archive", commit, "orbit", "receiver", "schema.sql"],
         cwd=ROOT,
         capture_output=True,
         check=True,

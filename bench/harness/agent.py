@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 ROOT: Final = Path(__file__).resolve().parents[2]
 START_S: Final = 60.0
 STOP_S: Final = 60.0
-ANSWER_S: Final = 900.0
+ANSWER_S: Final = 300.0
 """The deadline for an answer. Even on a slow machine, every step is faster."""
 
 

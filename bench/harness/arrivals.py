@@ -6,11 +6,13 @@ import os
 import random
 import time
 from itertools import accumulate
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+KINDS: Final = 100
 
 
 def arrivals(tasks: int, rate: float) -> Iterator[int]:

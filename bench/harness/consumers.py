@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 _BEGUN: Final = "SELECT 1 FROM deliveries WHERE delivery_no > %s AND attempts > 0 LIMIT 1"
 
 
-def consumers(run: Run, stack: ExitStack, count: int, handler: str, events: int) -> Side:
+def consumers(run: Run, stack: ExitStack, count: int, events: int) -> Side:
     """A side that stores backlogs of `events`. It starts with its first sample, and ends with the stack."""
-    started = cache(lambda: stack.enter_context(_running(run, count, handler, events)))
+    started = cache(lambda: stack.enter_context(_running(run, count, events)))
     return Side(f"{count} consumers" if count > 1 else "1 consumer", lambda: started()(events))
 
 
 @contextmanager
-def _running(run: Run, count: int, handler: str, events: int) -> Iterator[Callable[[int], Sample]]:
+def _running(run: Run, count: int, events: int) -> Iterator[Callable[[int], Sample]]:
     with running_orbit(run) as orbit, running_proxy(orbit.sandbox.server) as proxy, ExitStack() as stack:
         sandbox, address = orbit.sandbox, proxy.call("address")
         orders = f"{sandbox.receiver_dsn.database}.orders"
@@ -43,7 +43,7 @@ def _running(run: Run, count: int, handler: str, events: int) -> Iterator[Callab
         settings = {
             "ORBIT_URL": node.url,
             "ORBIT_RECEIVER_DSN": sandbox.receiver_dsn.with_host(**address).render(),
-            "RECEIVER_HANDLER": f"bench.agents.on_result:{handler}",
+            "RECEIVER_HANDLER": "bench.agents.on_result:on_result",
         }
         producer = stack.enter_context(orbit.agent("producer"))
         receiver = stack.enter_context(running_receiver(orbit, producer, count, "consume", **settings))

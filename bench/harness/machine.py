@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
 import re
@@ -31,6 +32,7 @@ def describe(folder: Path | None = None) -> dict[str, str | int | float]:
         "busy_before": round(_busy(), 2),
         "version": tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"],
         "commit": _commit(),
+        "code": _code(),
         "at": datetime.now(UTC).isoformat(timespec="seconds"),
     }
 
@@ -52,6 +54,16 @@ def _fdatasync_ms(folder: Path | None) -> float:
             os.fdatasync(file.fileno())
             times.append(time.perf_counter() - begun)
     return median(times) * 1000
+
+
+def _code() -> str:
+    """A digest of the product and its benchmarks. Unlike the commit, it stays if only results or pages change."""
+    digest = hashlib.sha256()
+    for package in ("orbit", "receiver", "toxiproxy", "bench"):
+        for path in sorted((ROOT / package).rglob("*")):
+            if path.suffix in {".py", ".sql", ".html"}:
+                digest.update(path.read_bytes())
+    return digest.hexdigest()[:16]
 
 
 def _commit() -> str:

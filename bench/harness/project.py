@@ -13,14 +13,7 @@ if TYPE_CHECKING:
 
 THEIR_BACKEND: Final = "django-db"
 """Celery's name for django-celery-results."""
-_HAS_BACKEND: Final = (ROOT / "receiver" / "celery" / "backend.py").exists()
-OUR_BACKEND: Final = "receiver.celery:Backend" if _HAS_BACKEND else THEIR_BACKEND
-"""In a comparison with a commit that has no backend, that commit gets the one that its users had."""
-
-
-def backend_facts(backend: str | None) -> dict[str, float]:
-    """The facts by which a sample says that it is of django-celery-results, whatever the name of its side."""
-    return {"with django-celery-results": 1} if backend == THEIR_BACKEND else {}
+OUR_BACKEND: Final = "receiver.celery:Backend"
 
 
 def manage(system: System, *arguments: str) -> None:

@@ -1,8 +1,4 @@
-"""A comparison. Subject and reference are measured in turns. Each round gives one ratio.
-
-If other programs use the machine, results of two runs cannot be compared, but the two results of one round can. So the
-ratio is calculated for each round. The result is the median, the smallest and the largest ratio.
-"""
+"""A comparison. Subject and reference are measured in turns, once in each round."""
 
 from __future__ import annotations
 
@@ -10,26 +6,33 @@ import json
 import sys
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
-from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
-if TYPE_CHECKING:
-    from pathlib import Path
+from bench.harness.figures import Line, lines
 
-ROUNDS: Final = 5
+if TYPE_CHECKING:
+    from bench.harness.results import ResultFile
+
+ROUNDS: Final = 3
+"""Unless a benchmark has its own number. No saved run has fewer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
     """The measurements of one side in one round.
 
-    `values` has the values to compare, by unit. `cpu_ms` is the CPU time of each process for one unit of work, in
-    milliseconds. `facts` has other numbers that help to understand the values.
+    `values` has the values that the page shows, by unit. `cpu_ms` is the CPU time of each process for one unit of
+    work, in milliseconds. `facts` has other numbers that help to understand the values.
     """
 
     values: Mapping[str, float]
     cpu_ms: Mapping[str, float] = field(default_factory=dict)
     facts: Mapping[str, float] = field(default_factory=dict)
+
+    def only(self, *units: str) -> Sample:
+        """Return this sample with only these values. The others become facts."""
+        others = {unit: value for unit, value in self.values.items() if unit not in units}
+        return Sample({unit: self.values[unit] for unit in units}, self.cpu_ms, {**others, **self.facts})
 
     def __str__(self) -> str:
         parts = [f"{_short(value)} {unit}" for unit, value in self.values.items()]
@@ -46,22 +49,25 @@ class Side:
     measure: Callable[[], Sample]
 
 
-def limits(**values: float) -> Side:
-    """A reference that consists of upper limits, by unit."""
-    return Side("limit", lambda: Sample(values))
-
-
 class Run:
-    """One run of a benchmark: its amount of work and its results. Without `cases`, it measures all of them."""
+    """One run of a benchmark. Without `cases`, it measures all of them, and without `file`, it saves none."""
 
-    def __init__(self, name: str, *, rounds: int = ROUNDS, scale: float = 1.0, cases: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        rounds: int = ROUNDS,
+        scale: float = 1.0,
+        cases: Collection[str] = (),
+        file: ResultFile | None = None,
+    ) -> None:
         self.name = name
-        self.file = f"{name}.json"
         self.rounds = rounds
         self.scale = scale
         self.cases = cases
-        self.setup: dict[str, str] = {}
-        self.results: list[dict[str, Any]] = []
+        self.measured: set[str] = set()
+        self._file = file
+        self._setup: dict[str, str] = {}
 
     def scaled(self, amount: int, *, least: int = 1) -> int:
         """Return the amount of work for this run."""
@@ -77,60 +83,42 @@ class Run:
 
     def uses(self, what: str, settings: str) -> None:
         """Record the version and the settings of a server or library."""
-        self.setup[what] = settings
+        self._setup[what] = settings
         self.say(f"{what}: {settings}")
 
-    def compare(self, case: str, subject: Side, reference: Side) -> None:
-        """Measure both sides in turns. Print one line for each unit that both have, and keep all measurements."""
+    def compare(self, case: str, subject: Side, reference: Side | None = None) -> None:
+        """Measure both sides in turns. Save all samples, and print one line for each unit of the subject."""
         if not self.wants(case):
             return
-        samples: dict[str, list[Sample]] = {"subject": [], "reference": []}
-        sides = [("subject", subject), ("reference", reference)]
+        sides = {"subject": subject} | ({"reference": reference} if reference else {})
+        samples: dict[str, list[dict[str, Any]]] = {role: [] for role in sides}
         for number in range(self.rounds):
             # The first measurement can affect the second one, for example through caches. So the order changes in each
             # round.
-            for role, side in sides if number % 2 == 0 else reversed(sides):
-                sample = side.measure()
-                samples[role].append(sample)
-                self.say(f"{case}, round {number + 1}: {side.name}: {sample}")
-        names = {"subject_name": subject.name, "reference_name": reference.name, "rounds": self.rounds}
-        lines = []
-        for unit in [unit for unit in samples["subject"][0].values if unit in samples["reference"][0].values]:
-            mine, theirs = ([sample.values[unit] for sample in found] for found in samples.values())
-            ratios = [_ratio(one, other) for one, other in zip(mine, theirs, strict=True)]
-            line = {
-                "bench": self.name,
-                "case": case,
-                "unit": unit,
-                "better": "higher" if higher_is_better(unit) else "lower",
-                "ratio_median": _short(median(ratios)),
-                "ratio_min": _short(min(ratios)),
-                "ratio_max": _short(max(ratios)),
-                "subject": _short(median(mine)),
-                "reference": _short(median(theirs)),
-            }
-            lines.append(line)
-            print(json.dumps(line | names), flush=True)
-        kept = {role: [asdict(sample) for sample in found] for role, found in samples.items()}
-        self.results.append({"case": case, "lines": lines, **names, "samples": kept})
-
-    def save(self, folder: Path, machine: Mapping[str, Any]) -> Path:
-        """Write all results of this run to one file."""
-        folder.mkdir(parents=True, exist_ok=True)
-        path = folder / self.file
-        content = {"machine": machine, "setup": self.setup, "scale": self.scale, "results": self.results}
-        path.write_text(json.dumps(content, indent=1) + "\n")
-        return path
+            for role in sides if number % 2 == 0 else reversed(sides):
+                sample = sides[role].measure()
+                samples[role].append(asdict(sample))
+                self.say(f"{case}, round {number + 1}: {sides[role].name}: {sample}")
+        names = {f"{role}_name": side.name for role, side in sides.items()}
+        result = {"case": case, **names, "samples": samples}
+        self.measured.add(case)
+        if self._file is not None:
+            self._file.add(result, self._setup)
+        for line in lines(result):
+            print(json.dumps({"bench": self.name, "case": case, **_printed(line), **names}), flush=True)
 
 
-def higher_is_better(unit: str) -> bool:
-    """Return whether a higher value is better. This is true for throughput, but not for cost and time."""
-    return unit in {"events/s", "tasks/s", "messages/s"}
-
-
-def _ratio(one: float, other: float) -> float:
-    """Divide two values. 0 and 0 are equal, and any other value divided by 0 is a very large ratio."""
-    return 1.0 if one == other else one / max(other, 1e-9)
+def _printed(line: Line) -> dict[str, Any]:
+    """Each side's median, and its range beside it."""
+    printed: dict[str, Any] = {"unit": line.unit}
+    for name, found in (
+        ("subject", line.subject),
+        ("reference", line.reference),
+        ("times_as_good", line.times_as_good),
+    ):
+        if found is not None:
+            printed |= {name: _short(found.median), f"{name}_range": [_short(found.least), _short(found.most)]}
+    return printed
 
 
 def _short(value: float) -> float:

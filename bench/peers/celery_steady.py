@@ -1,4 +1,4 @@
-"""The Celery application of all sides of `steady`. Its variables say where tasks and results go, and how many kinds."""
+"""The Celery application of all sides of `steady`. Its variables say where tasks and results go."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 import celery
 
-from bench.harness.arrivals import note_start
+from bench.harness.arrivals import KINDS, note_start
 from bench.peers import REDIS_VARIABLE
 
 app = celery.Celery("bench")
@@ -16,4 +16,4 @@ if server := os.environ.get(REDIS_VARIABLE):
 else:
     app.conf.update(broker_transport="receiver.celery:Transport")  # Celery itself reads CELERY_RESULT_BACKEND
 
-TASKS = [app.task(name=f"empty.{kind}")(note_start) for kind in range(int(os.environ["BENCH_KINDS"]))]
+TASKS = [app.task(name=f"empty.{kind}")(note_start) for kind in range(KINDS)]

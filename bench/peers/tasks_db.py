@@ -24,18 +24,17 @@ if TYPE_CHECKING:
     from bench.harness.rounds import Run
     from orbit.sandbox import MySQLServer
 
-WORKERS: Final = 8
 _MANAGE: Final = (sys.executable, "-m", "django")
 
 
 @contextmanager
 def running_tasks_db(
-    run: Run, server: MySQLServer, folder: Path, count: int = WORKERS, proxy: tuple[str, int] | None = None
+    run: Run, server: MySQLServer, folder: Path, count: int, proxy: tuple[str, int]
 ) -> Iterator[System]:
     """Create a database on this server, and run the workers until the context ends. `folder` gets their logs."""
     run.uses("django-tasks-db", f"{version('django-tasks-db')}, CONN_MAX_AGE=None, PyMySQL")
     dsn = server.create_account(server.create_database("tasks"), ["ALL PRIVILEGES"])
-    host, port = proxy or dsn.hosts[0]
+    host, port = proxy
     database = {"NAME": dsn.database, "USER": dsn.user, "PASSWORD": dsn.password, "HOST": host, "PORT": port}
     environ = os.environ | {
         "DJANGO_SETTINGS_MODULE": "bench.peers.tasks_db_settings",

@@ -5,11 +5,12 @@ from typing import NamedTuple
 
 import pytest
 
-from bench.report import RESULTS, lines, read, shown
+from bench.harness.figures import lines
+from bench.report import RESULTS, read
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 
-FILES = {file["file"]: file for file in shown(read(RESULTS))}
+FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
 
 
@@ -33,9 +34,9 @@ ROWS = [
 
 def measured(source):
     """Our value, the other's, and the median, worst and best ratio, each rounded to two digits."""
-    (line,) = (one for one in lines([FILES[source.benchmark]]) if (one.case, one.unit) == (source.case, source.unit))
-    sides = [float(side.rpartition(": ")[2]) for side in (line.subject, line.reference)]
-    return [float(f"{value:.2g}") for value in (*sides, line.middle, line.worst, line.best)]
+    (result,) = (result for result in FILES[source.benchmark]["results"] if result["case"] == source.case)
+    (line,) = (line for line in lines(result) if line.unit == source.unit)
+    return [float(f"{value:.2g}") for value in (line.subject.median, line.reference.median, *line.times_as_good)]
 
 
 def printed(cells):

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
 
 import pytest
 
-from bench.harness.rounds import Run, Sample, Side, limits
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from bench.harness.rounds import Run, Sample, Side
 
 
 def scripted(name: str, values: list[float], turns: list[str]) -> Side:
@@ -24,53 +20,49 @@ def scripted(name: str, values: list[float], turns: list[str]) -> Side:
     return Side(name, measure)
 
 
-def test_sides_take_turns_and_a_ratio_is_taken_within_a_round(
-    capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    run, turns = Run("worker", rounds=3), list[str]()
+def test_sides_take_turns_and_a_ratio_is_taken_within_a_round(capsys: pytest.CaptureFixture[str]) -> None:
+    run, turns = Run("steady", rounds=3), list[str]()
     # The machine was twice as fast in the second round: that changes no ratio.
     run.compare("8", scripted("ours", [100, 220, 90], turns), scripted("theirs", [50, 100, 60], turns))
     assert turns == ["ours", "theirs", "theirs", "ours", "ours", "theirs"]
     (line,) = map(json.loads, capsys.readouterr().out.splitlines())
     assert line == {
-        "bench": "worker",
+        "bench": "steady",
         "case": "8",
         "unit": "tasks/s",
-        "better": "higher",
-        "ratio_median": 2,
-        "ratio_min": 1.5,
-        "ratio_max": 2.2,
         "subject": 100,
+        "subject_range": [90, 220],
         "reference": 60,
+        "reference_range": [50, 100],
+        "times_as_good": 2,
+        "times_as_good_range": [1.5, 2.2],
         "subject_name": "ours",
         "reference_name": "theirs",
-        "rounds": 3,
     }
-    saved = json.loads(run.save(tmp_path, {"cores": 2}).read_text())
-    assert saved["machine"] == {"cores": 2}
-    assert [sample["values"]["tasks/s"] for sample in saved["results"][0]["samples"]["subject"]] == [100, 220, 90]
 
 
-def test_only_units_that_both_sides_have_are_compared(capsys: pytest.CaptureFixture[str]) -> None:
-    both = Side("ours", lambda: Sample({"statements": 12, "commits": 3}))
-    Run("statements", rounds=1).compare("task", both, limits(commits=1.5))
-    (line,) = map(json.loads, capsys.readouterr().out.splitlines())
-    assert (line["unit"], line["better"], line["ratio_median"]) == ("commits", "lower", 2)
+def test_less_of_a_cost_is_better_and_a_unit_of_the_subject_alone_has_no_ratio(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    ours = Side("ours", lambda: Sample({"statements": 12, "commits": 3}))
+    Run("steady", rounds=1).compare("task", ours, Side("theirs", lambda: Sample({"commits": 1.5})))
+    lines = map(json.loads, capsys.readouterr().out.splitlines())
+    assert [(line["unit"], line.get("times_as_good")) for line in lines] == [("statements", None), ("commits", 0.5)]
 
 
 def test_nothing_against_nothing_is_a_draw(capsys: pytest.CaptureFixture[str]) -> None:
-    idle = Side("ours", lambda: Sample({"statements/s": 0}))
-    Run("idle", rounds=1).compare("at rest", idle, idle)
-    assert json.loads(capsys.readouterr().out)["ratio_median"] == 1
+    idle = Side("ours", lambda: Sample({"statements": 0}))
+    Run("steady", rounds=1).compare("at rest", idle, idle)
+    assert json.loads(capsys.readouterr().out)["times_as_good"] == 1
 
 
 @pytest.mark.parametrize(("scale", "amount"), [(1, 2000), (0.01, 20), (0.0001, 8)])
 def test_a_trial_does_less_but_never_nothing(scale: float, amount: int) -> None:
-    assert Run("worker", scale=scale).scaled(2000, least=8) == amount
+    assert Run("steady", scale=scale).scaled(2000, least=8) == amount
 
 
 def test_a_case_that_is_not_chosen_is_not_measured() -> None:
-    run, turns = Run("worker", rounds=1, cases=["busy"]), list[str]()
+    run, turns = Run("steady", rounds=1, cases=["busy"]), list[str]()
     for case in ("idle", "busy"):
-        run.compare(case, scripted(case, [1], turns), limits())
-    assert turns == [result["case"] for result in run.results] == ["busy"]
+        run.compare(case, scripted(case, [1], turns))
+    assert turns == list(run.measured) == ["busy"]
