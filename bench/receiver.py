@@ -7,7 +7,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -62,10 +61,7 @@ class Receiver:
     `committed` has the wall clock time of each commit, by task.
     """
 
-    def __init__(
-        self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str], command: str
-    ) -> None:
-        self._command = command
+    def __init__(self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str]) -> None:
         self._environ = environ
         self._orbit = orbit
         self._producer = producer
@@ -79,7 +75,7 @@ class Receiver:
         with log_path.open("wb") as log:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
-                [sys.executable, "-c", START, *self._command.split()],
+                [sys.executable, "-c", START, "consume"],
                 environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self.subscription_id},
                 folder=ROOT,
                 stderr=log,
@@ -101,7 +97,7 @@ class Receiver:
         """Resume the subscription, so that the waiting events are delivered."""
         self._orbit.call(lambda client: client.resume_subscription(self.subscription_id))
 
-    def gather(self, count: int, result_bytes: int = 0) -> None:
+    def gather(self, count: int) -> None:
         """Pause, and create a backlog of this number of events.
 
         The platform creates one event for a cancelled task. MySQL copies it with new ids in the
@@ -115,14 +111,6 @@ class Receiver:
             " WHERE subscription_id = %s ORDER BY delivery_no DESC LIMIT 1",
             self.subscription_id,
         )
-        if result_bytes:
-            self._orbit.sql(
-                "UPDATE events SET event = REPLACE(event, %s, %s) WHERE event_id = %s",
-                '"state":',
-                # The worst case: with one emoji, Python needs four bytes for each character of a text.
-                f'"result":"\N{GRINNING FACE}{"x" * (result_bytes - 6)}","state":',
-                made[0],
-            )
         for first in range(1, count, COPIES):
             self._copy(min(COPIES, count - first), *made)
 
@@ -171,37 +159,15 @@ class Receiver:
 
 
 @contextmanager
-def running_receiver(
-    orbit: Orbit, producer: Agent, processes: int = 1, command: str = "consume", **settings: str
-) -> Iterator[Receiver]:
-    """Run `receiver init --subscribe`, and so many `receiver COMMAND` until the context ends. `producer` is Orbit's."""
+def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settings: str) -> Iterator[Receiver]:
+    """Run `receiver init --subscribe`, and so many `receiver consume` until the context ends. `producer` is Orbit's."""
     environ = orbit.environ | settings
     init = [sys.executable, "-c", START, "init", "--subscribe"]
     said = subprocess.run(init, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     (subscription_id,) = set(re.findall("[0-9a-f]{32}", said))
-    receiver = Receiver(orbit, producer, subscription_id, environ, command)
+    receiver = Receiver(orbit, producer, subscription_id, environ)
     with ExitStack() as stack:
         stack.callback(receiver.end)
         for _ in range(processes):
             stack.enter_context(orbit.counting("receiver", receiver.start()))
         yield receiver
-
-
-def run_command(orbit: Orbit, command: str, **settings: str) -> tuple[float, float]:
-    """Run a command of `receiver` to its end. Return its seconds, with its start, and its peak memory in MiB."""
-    path, begun = orbit.folder / "command.log", time.monotonic()
-    with path.open("wb") as log:
-        words = [sys.executable, "-c", START, *command.split()]
-        process = spawn(words, environ=orbit.environ | settings, folder=ROOT, stderr=log)
-    try:
-        peak = None
-        # The kernel's count for a child that has ended would include this process's memory, from before the exec.
-        while (code := process.poll()) is None:
-            peak = re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process.pid}/status").read_text()) or peak
-            time.sleep(0.02)
-        took_s = time.monotonic() - begun
-    finally:
-        end(process)
-    if code or peak is None:
-        raise AgentFailed(f"receiver {command} has failed\n{tail(path)}")
-    return took_s, int(peak[1]) / 1024

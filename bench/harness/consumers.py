@@ -46,7 +46,7 @@ def _running(run: Run, count: int, events: int) -> Iterator[Callable[[int], Samp
             "RECEIVER_HANDLER": "bench.agents.on_result:on_result",
         }
         producer = stack.enter_context(orbit.agent("producer"))
-        receiver = stack.enter_context(running_receiver(orbit, producer, count, "consume", **settings))
+        receiver = stack.enter_context(running_receiver(orbit, producer, count, **settings))
         wait_until(
             lambda: sum(b'"consuming"' in log.read_bytes() for log in orbit.folder.glob("receiver-*.log")) == count,
             "each consumer is ready",

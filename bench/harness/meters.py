@@ -114,10 +114,3 @@ def table_bytes(admin: DSN, database: str | None) -> Counter[str]:
         cursor.execute(f"ANALYZE NO_WRITE_TO_BINLOG TABLE {tables}")
         cursor.execute(_USED_BYTES)
         return Counter({str(table): int(size) for table, size in cursor.fetchall()})
-
-
-def binary_log_bytes(admin: DSN) -> int:
-    """The size of the server's binary log."""
-    with admin_cursor(admin) as cursor:
-        cursor.execute("SHOW BINARY LOGS")
-        return sum(int(size) for _name, size, *_ in cursor.fetchall())

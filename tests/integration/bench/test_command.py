@@ -62,12 +62,12 @@ def test_pipeline_has_the_rate_of_both_kinds_of_handler_and_the_time_of_a_single
     assert min(backlog["subject"], backlog["reference"], single["subject"]) > 0
 
 
-def test_sizing_has_a_line_for_each_growing_table_and_each_command():
-    words = [sys.executable, "-m", "bench.sizing", "--orders=40", "--events=50"]
+def test_sizing_has_a_line_for_each_growing_table():
+    words = [sys.executable, "-m", "bench.sizing", "--orders=40"]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     named = {line.split("`")[1] for line in done.stdout.splitlines() if "`" in line}
-    assert named >= {"tasks", "events", "receiver_inbox", "receiver_outbox", "receiver verify"}
+    assert named >= {"tasks", "events", "receiver_inbox", "receiver_outbox"}
 
 
 def test_one_celery_application_stores_all_results_on_both_sides():
