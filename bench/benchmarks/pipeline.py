@@ -36,9 +36,9 @@ def measure(run: Run) -> None:
         # Not the task's id as the key, because both consumers store the result with which a backlog is made.
         orders = f"{orbit.sandbox.receiver_dsn.database}.orders"
         orbit.sql(f"CREATE TABLE {orders} (id SERIAL PRIMARY KEY, task_id CHAR(32), state VARCHAR(16))")
-        with running_receiver(orbit, producer, **HANDLER) as handling:
+        with running_receiver(orbit, producer, 1, **HANDLER) as handling:
             _backlog(orbit, handling, WARM_UP)
-            with running_receiver(orbit, producer, **BATCHES) as batching:
+            with running_receiver(orbit, producer, 1, **BATCHES) as batching:
                 _backlog(orbit, batching, WARM_UP)
                 run.compare(
                     "a backlog",
