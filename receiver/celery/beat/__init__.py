@@ -13,5 +13,5 @@ committing      makes a scheduler commit each run
 in_table        keeps the state of Celery's default scheduler in `receiver_beat`
 in_django       lets django-celery-beat keep its state in its own table
 connections     the child's transactions
-separate        lets a separate `celery beat` warn of a worker that is in charge
+separate        lets a separate `celery beat` warn of an entry that a worker sends too
 """

@@ -1,41 +1,77 @@
-"""Let a separate `celery beat` say so if a worker runs the scheduler too. Neither can keep the other from sending."""
+"""Let a separate `celery beat` say so if a worker sends one of its entries too. Neither can keep the other from that.
+
+A second scheduler with other entries, such as one for jobs in a table of the application, is no mistake.
+"""
 
 from __future__ import annotations
 
+import inspect
 import os
 import sys
 import time
+import traceback
 from contextlib import suppress
 from logging import getLogger
-from typing import Final
+from types import SimpleNamespace
+from typing import Any, Final
 
+from celery.beat import Scheduler
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import unless_blank
 from receiver.celery.sending import alone
 from receiver.django.installed import receiver_name
+from receiver.records.beat import entries
 from receiver.records.beat.lease import LEASE_NAME, OF_ALL_QUEUES, lease_of
+from receiver.records.state import RECEIVED_QUEUES
 
 LOOK_S: Final = 60
-"""The least time between two looks at the lease."""
+"""The least time between two looks at the workers' entries, and so between two errors about one entry."""
 
 _OF_WORKER: Final = "receiver.celery.beat.process"
+_CLEANUP: Final = "celery.backend_cleanup"
+"""Celery adds this entry to every scheduler, and a second run does no harm."""
 
 _standard_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
 _next_look_at = 0.0
+_workers: dict[tuple[str, str], str] = {}
+"""The worker that sends an entry, by the entry's id and task."""
 
 
 def warn_of_workers() -> None:
-    """Log an error if a worker with --beat is in charge. Call this after beat has sent a task."""
-    global _next_look_at  # noqa: PLW0603 - a process has one beat
-    if _OF_WORKER in sys.modules or time.monotonic() < _next_look_at:
+    """Log an error if a worker with --beat has an entry with the same name and task. Call this while beat sends one."""
+    global _next_look_at, _workers  # noqa: PLW0603 - a process has one beat
+    if _OF_WORKER in sys.modules or (entry := _entry_being_sent()) is None or entry.task == _CLEANUP:
         return
-    _next_look_at = time.monotonic() + LOOK_S
-    wanted = {"consumer_name": unless_blank(os.environ, "RECEIVER_NAME") or receiver_name(), "name": LEASE_NAME}
-    with suppress(OperationalError):  # a sender's account need not read this table
-        for lease in (lease_of(*row) for row in alone.fetch(OF_ALL_QUEUES, wanted)):
-            if lease.is_held:
-                _standard_log.error(
-                    "The worker %s runs a scheduler too, so entries that both have are sent twice. Stop celery beat.",
-                    lease.holder.worker,
-                )
+    if time.monotonic() >= _next_look_at:
+        _next_look_at, _workers = time.monotonic() + LOOK_S, {}
+        with suppress(OperationalError):  # a sender's account need not read these tables
+            _workers = _read_workers()
+    if worker := _workers.pop((entries.id_of(entry.name), entry.task), None):
+        _standard_log.error(
+            "The worker %s runs a scheduler too, and both send the entry %s. Remove it from one of them, or stop celery"
+            " beat if the worker has all of its entries.",
+            worker,
+            entries.shown_name(entry.name),
+        )
+
+
+def _entry_being_sent() -> Any:
+    """A message does not name its entry, but Celery's scheduler is among the callers."""
+    senders = (Scheduler.apply_async.__code__, Scheduler.apply_entry.__code__, Scheduler.tick.__code__)
+    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if frame.f_code in senders)
+    return next((frame.f_locals.get("entry") for frame in frames), None)
+
+
+def _read_workers() -> dict[tuple[str, str], str]:
+    name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
+    leases = (lease_of(*row) for row in alone.fetch(OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME}))
+    workers = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
+    if not workers:
+        return {}
+    reader: Any = SimpleNamespace(execute=alone.fetch)
+    return {
+        (row.entry_id, row.task): workers
+        for (queue_id,) in alone.fetch(RECEIVED_QUEUES.sql().decode(), {})
+        for row in entries.read(reader, {"consumer_name": name, "queue_id": queue_id}, remember_s=0).values()
+    }

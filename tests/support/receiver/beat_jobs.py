@@ -41,6 +41,7 @@ APRIL_31.day_of_month = {31}  # since 5.7, Celery's constructor refuses this dat
 ENTRIES = {
     "often": {"task": "jobs.often", "schedule": EVERY_S},
     "apart": {"task": "jobs.apart", "schedule": EVERY_S},
+    "seldom": {"task": "jobs.hourly", "schedule": 10 * EVERY_S},
     "hourly": {"task": "jobs.hourly", "schedule": 3600},
     "secret": {"task": "jobs.often", "schedule": EVERY_S, "args": [SECRET]},
     "april-31": {"task": "jobs.hourly", "schedule": APRIL_31},

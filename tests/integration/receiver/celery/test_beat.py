@@ -181,13 +181,15 @@ async def test_the_first_turn_goes_on_from_the_file_of_celery_beat(team, tmp_pat
 
 
 @pytest.mark.long
-async def test_a_separate_beat_says_that_a_worker_is_in_charge_too(team, tmp_path):
+async def test_a_separate_beat_only_warns_of_an_entry_that_a_worker_sends_too(team, tmp_path):
     command = ("-A", MODULE, "beat", "--schedule", str(tmp_path / "schedule"))
-    variables = team.variables | {"BEAT_JOBS_ENTRIES": "apart"}
-    async with team.worker("often", "-n", "first@host") as worker:
+    variables = team.variables | {"BEAT_JOBS_ENTRIES": "apart secret seldom"}
+    async with team.worker("often seldom", "-n", "first@host") as worker:
         await team.goes_on()
         async with ReceiverProcess(*command, variables=variables, module="celery") as separate:
             await eventually(lambda: to_thread(str, separate.noise), lambda said: "first@host runs a scheduler" in said)
+    (warning,) = [line for line in separate.noise if "runs a scheduler" in line]
+    assert "seldom" in warning
     assert "runs a scheduler" not in str(worker.log)
 
 
