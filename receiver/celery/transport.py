@@ -15,7 +15,7 @@ from receiver.celery.apps import sender_of
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
-from receiver.celery.sending import outages, pools, writing
+from receiver.celery.sending import outages, own_queues, pools, writing
 from receiver.celery.sending.refused import Features, NotOffered
 
 if TYPE_CHECKING:
@@ -59,15 +59,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             from receiver.celery.control import client  # most senders never need it
 
             client.publish(celery, exchange, message)
+        elif message["headers"].get("task") is None:
+            raise NotOffered(f"the outbox only takes tasks, with task_protocol=2. {own_queues.advice(celery)}")
         elif is_broadcast:
             raise NotOffered(_BROADCAST)
         else:
             self._publish_task(celery, message, exchange, routing_key)
 
     def _publish_task(self, celery: Any, message: Message, exchange: str, routing_key: str) -> None:
-        name = message["headers"].get("task")
-        if name is None:
-            raise NotOffered("the outbox only takes tasks, with task_protocol=2")
+        name = message["headers"]["task"]
         if exchange:
             for queue in list(celery.amqp.queues.values()):  # a broker would know their bindings from the workers
                 queue(self).declare()
@@ -106,12 +106,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
         self._replies = client.take_replies() if queue.endswith(_MAILBOX) else None
         if self._replies is None:
-            raise NotOffered(as_typed(_CONSUMING))
+            raise _refusal(_CONSUMING, queue)
         super().basic_consume(queue, *arguments, **options)
 
-    def _get(self, *_: object, **__: object) -> Message:
+    def _get(self, queue: str, *_: object, **__: object) -> Message:
         if self._replies is None:
-            raise NotOffered(as_typed(_CONSUMING))
+            raise _refusal(_CONSUMING, queue)
         reply = next(self._replies, None)
         if reply is None:
             raise Empty
@@ -125,13 +125,18 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             self._replies.close()
             self._replies = None
 
-    def _purge(self, *_: object, **__: object) -> NoReturn:
-        raise NotOffered(as_typed(_PURGING))
+    def _purge(self, queue: str, *_: object, **__: object) -> NoReturn:
+        raise _refusal(_PURGING, queue)
 
     @property
     def client(self) -> NoReturn:
         """Applications take Redis's client for the length of a queue."""
         raise NotOffered(as_typed(_CLIENT))
+
+
+def _refusal(problem: str, queue: str) -> NotOffered:
+    problem = as_typed(problem)
+    return NotOffered(problem if queue.endswith(_MAILBOX) else own_queues.with_advice(problem, queue))
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]

@@ -13,5 +13,6 @@ transactional   the option with which a task commits at once
 outages         lets a running task and beat wait for MySQL
 uncommitted     warns of a task that `joining` has lost
 misspelt        finds the options that were meant for us, but are misspelt
+own_queues      what to use for a kombu queue of the application's own
 refused         what only a broker or Celery's own worker can do, and what to use instead, also in tests
 """

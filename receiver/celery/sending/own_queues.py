@@ -1,0 +1,35 @@
+"""What to tell an application that uses a connection of its Celery app for a kombu queue of its own.
+
+Such a queue cannot be passed on to the broker. A declaration or a count only has a queue's name, and any name can be
+that of a queue of tasks. If only messages were passed on, the broker would drop those whose queue it has not heard of,
+and a consumer that waits for a count above 0 would never start.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from receiver.celery.apps import celery_apps
+
+
+def advice(celery: Any) -> str:
+    """Return the lines to write. They only have the scheme of `broker_url`, because the rest can be a secret."""
+    url = celery.conf.broker_write_url or ""
+    scheme, separator, _ = (url if isinstance(url, str) else url[0]).partition("://")
+    connection = f'app.connection_for_write(transport="{scheme if separator else "amqp"}")'
+    return (
+        "For a kombu queue of your own, connect to the broker in broker_url wherever you declare, count, publish or"
+        f" consume: write `{connection}` for app.connection(), and `kombu.pools.connections[{connection}]` for app.pool"
+    )
+
+
+def with_advice(problem: str, queue: str) -> str:
+    """Add the advice to an error about a queue, unless Celery's settings name that queue."""
+    apps = celery_apps()
+    if not apps or any(_is_of(celery, queue) for celery in apps):
+        return problem
+    return f"{problem}. {advice(apps[0])}"
+
+
+def _is_of(celery: Any, queue: str) -> bool:
+    return queue in celery.amqp.queues or queue.startswith(celery.conf.event_queue_prefix)
