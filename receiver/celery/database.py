@@ -16,7 +16,7 @@ from celery._state import _get_active_apps
 
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.config.names import DSN_VARIABLE, URL_SETTING, dsns_from_celery
+from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING, dsns_from_celery
 from receiver.django.installed import is_configured
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 def dsn_in(celery: Any) -> str | None:
     """Return the DSN for an app's setting, or None if it has none. Raises SettingsError and InvalidDSN."""
-    url = celery.conf.get(URL_SETTING)
+    url = celery.conf.get(URL_SETTING) or celery.conf.get(PREFIXED_URL_SETTING)
     if isinstance(url, str):
         url = url.strip()  # one from a file of secrets often ends in a line break
     if not url or is_configured():
@@ -64,7 +64,10 @@ def database_variables() -> Mapping[str, str]:
     """Return variables that have the DSN for a sender, and maybe nothing else. Raises SettingsError and InvalidDSN."""
     variables = from_celery(os.environ) or os.environ
     if not (variables.get(DSN_VARIABLE) or variables.get(f"{DSN_VARIABLE}_FILE")):
-        raise SettingsError(DSN_VARIABLE, f"is not set; set it, {DSN_VARIABLE}_FILE, or Celery's setting {URL_SETTING}")
+        raise SettingsError(
+            DSN_VARIABLE,
+            f"is not set; set it, {DSN_VARIABLE}_FILE, or Celery's setting {URL_SETTING} ({PREFIXED_URL_SETTING})",
+        )
     return variables
 
 

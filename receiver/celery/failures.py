@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import traceback
 from collections.abc import Mapping
+from types import CodeType, FunctionType
 from typing import Any, Final
 
 from celery.utils.serialization import ensure_serializable
 from kombu.utils import json
 
-from orbit.runtime.exceptions import class_name, portable_line
+from orbit.runtime.exceptions import class_name, line_among, members, portable, traceback_of
 
 REQUEUE_PAUSE_S: Final = 1.0
 """Without a pause, a task that is always rejected would fill the database."""
@@ -17,6 +19,11 @@ REQUEUE_PAUSE_S: Final = 1.0
 _TEXT_MOST: Final = 4000
 _MESSAGE_MOST: Final = 1000
 _ARGUMENTS_MOST: Final = 20
+
+_own_functions: Final[set[CodeType]] = set()
+"""The functions of tasks, and the methods that a task's class defines itself."""
+_run_methods: Final[set[CodeType]] = set()
+"""The method `run` of each task, which can be inherited."""
 
 
 class Discarded(Exception):
@@ -29,10 +36,33 @@ def details_of(error: BaseException) -> dict[str, str]:
     lines = "".join(line[:_MESSAGE_MOST].rstrip("\n") + "\n" for line in described.format())
     return {
         "exception": class_name(error),
-        "line": portable_line(error),
+        "line": portable(_line_of(error)),
         "message": _as_utf8(str(described))[:_MESSAGE_MOST],
         "traceback": _as_utf8(lines)[-_TEXT_MOST:],
     }
+
+
+def note_functions(task: Any) -> None:
+    """Remember where a task's own code begins, so that no cause names a base class or decorator that calls it."""
+    if task.name.startswith("celery."):  # such a task only calls others
+        return
+    for name, value in vars(task.__class__).items():
+        if name != "__call__" and type(value) in (FunctionType, staticmethod):  # `isinstance` would evaluate a proxy
+            _own_functions.update(_code_of(value))
+    _run_methods.update(_code_of(task.run))
+
+
+def _code_of(function: Any) -> list[CodeType]:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return [] if code is None else [code]
+
+
+def _line_of(error: BaseException) -> str:
+    """Like `line_of`, but without the callers of the task's own code."""
+    frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
+    codes = [frame.f_code for frame, _ in frames]
+    starts = (index for known in (_own_functions, _run_methods) for index, code in enumerate(codes) if code in known)
+    return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[next(starts, 0) :]])
 
 
 def _as_utf8(text: str) -> str:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.config.names import DSN_VARIABLE, URL_SETTING
+from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -46,8 +46,8 @@ def load_dsn(variables: Mapping[str, str]) -> DSN:
     if text is None:
         raise SettingsError(
             DSN_VARIABLE,
-            f"is not set; set it or {DSN_VARIABLE}_FILE, or give your Celery app the setting {URL_SETTING}, and name"
-            " the app with -A before the command",
+            f"is not set; set it or {DSN_VARIABLE}_FILE, or give your Celery app the setting {URL_SETTING}"
+            f" ({PREFIXED_URL_SETTING}), and name the app with -A before the command",
         )
     if has_backend(variables):
         return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND)

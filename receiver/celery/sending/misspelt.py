@@ -45,9 +45,22 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
     for name in of_transport:
         if option_like(str(name), (ENCRYPTED, "encrypt_all")):
             yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ALL_SETTING}?")
+    if unread := unread_setting(celery, "broker_transport_options"):
+        yield unread
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (meant := setting_like(name)) and meant not in checked:
             yield Ignored(f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings")
+
+
+def unread_setting(celery: Any, name: str) -> Ignored | None:
+    """Report a setting of the broker that has the prefix CELERY_, which its old name lacks, but no namespace."""
+    prefixed = f"CELERY_{name.upper()}"
+    if celery.conf.get(prefixed) and not celery.conf.get(name):
+        return Ignored(
+            f"Celery does not read {prefixed} without namespace='CELERY'",
+            f"name it {name.upper()} among old settings such as BROKER_URL, and otherwise {name}",
+        )
+    return None
 
 
 def warn_of_call(name: str, options: Mapping[str, object]) -> None:

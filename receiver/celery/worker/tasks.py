@@ -18,7 +18,7 @@ from receiver.app import exactly_once
 from receiver.app.encrypted import for_key
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import backend
+from receiver.celery import backend, failures
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.messages.conversion import (
     ANNOUNCE,
@@ -34,7 +34,7 @@ from receiver.celery.messages.conversion import (
 )
 from receiver.celery.running import announcing, bodies
 from receiver.celery.running.handlers import Handlers
-from receiver.celery.sending import revoking
+from receiver.celery.sending import misspelt, revoking
 from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
@@ -64,6 +64,8 @@ class Tasks:
         self._failures.ignore("*")
         if not isinstance(self._celery.connection_for_write().transport, Transport):
             problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
+            if unread := misspelt.unread_setting(self._celery, "broker_transport"):
+                problem = "is not set. {}; {}".format(*unread)
             raise SettingsError("Celery's broker_transport", problem)
         try:
             self._celery.loader.init_worker()
@@ -115,6 +117,7 @@ class Tasks:
         self._app.for_each_key(lambda key_id: self._app.add_handler(for_key(handler, key_id), queue))
 
     def _add(self, task: Any) -> None:
+        failures.note_functions(task)
         awaiting.prepare(task)
         name = name_of(task.name)
         queue = queue_of(self._celery, task.name)

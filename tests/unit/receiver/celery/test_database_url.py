@@ -2,14 +2,17 @@
 
 import pickle
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 from celery import Celery
 from sqlalchemy import URL, make_url
 
 from orbit.mysql.dsn import DSN
+from receiver.celery.apps import TRANSPORT, has_transport
 from receiver.celery.database import from_celery
 from receiver.celery.sending.misspelt import ignored_in
+from receiver.celery.worker.tasks import Tasks
 from receiver.config.url import dsn_of_url
 from receiver.settings import DSN_VARIABLE, WRONG
 
@@ -89,6 +92,28 @@ def test_the_variable_can_give_another_account_but_not_another_database(make_app
 def test_white_space_around_a_url_is_stripped(make_app, url, padded):
     make_app("shop", receiver_database_url=padded.format(url))
     assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(url)}
+
+
+@pytest.mark.parametrize("others", [{"broker_transport": "memory"}, {"BROKER_TRANSPORT": "memory"}], ids=["new", "old"])
+def test_the_prefixed_name_needs_no_namespace(make_app, others):
+    """Flask-CeleryExt passes Flask's whole configuration, and only translates the names that it knows."""
+    app = make_app("shop", CELERY_RECEIVER_DATABASE_URL=SHOP, **others)
+    assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
+    assert not [ignored for ignored in ignored_in(app, ()) if "DATABASE" in ignored.reason]
+    assert "hunter2" not in app.conf.humanize()
+
+
+@pytest.mark.parametrize(("namespace", "is_read"), [(None, False), ("CELERY", True)])
+def test_transport_options_that_celery_does_not_read_are_reported(make_app, namespace, is_read):
+    app = make_app("shop", namespace, CELERY_BROKER_TRANSPORT_OPTIONS={"transactional": False})
+    assert any("TRANSPORT_OPTIONS" in ignored.reason for ignored in ignored_in(app, ())) != is_read
+
+
+def test_a_transport_that_celery_does_not_read_is_refused_with_a_name_that_it_reads(make_app):
+    settings = {"BROKER_URL": "memory://", "CELERY_BROKER_TRANSPORT": TRANSPORT}
+    with pytest.raises(WRONG, match="name it BROKER_TRANSPORT"):
+        Tasks(SimpleNamespace(celery=make_app("shop", **settings)))
+    assert has_transport(make_app("shop", **settings, BROKER_TRANSPORT=TRANSPORT))
 
 
 def test_a_blank_url_is_not_set(make_app):
