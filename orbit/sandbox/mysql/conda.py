@@ -57,4 +57,5 @@ def install(folder: Path, version: str, environ: Mapping[str, str], on_progress:
 def program(root: Path) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the command and the options of the mysqld in `root`, which was renamed after the installation."""
     base = root / "env"
-    return (str(base / "bin/mysqld"),), (f"--basedir={base}", f"--lc-messages-dir={base / 'share/mysql'}")
+    options = (f"--basedir={base}", f"--lc-messages-dir={base / 'share/mysql'}", f"--plugin-dir={base / 'lib/plugin'}")
+    return (str(base / "bin/mysqld"),), options

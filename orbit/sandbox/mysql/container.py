@@ -23,7 +23,6 @@ from orbit.sandbox.processes.child import STOP_DEADLINE_S
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-IMAGE = "mysql:8.4"
 ENGINE_TIMEOUT_S = 5
 START_DEADLINE_S = 180.0
 _POLL_S = 0.1
@@ -70,7 +69,7 @@ def publish_address(host: str) -> str:
 class MySQLContainer:
     """One MySQL container. Its port stays the same after a restart. Synchronous."""
 
-    def __init__(self, image: str = IMAGE) -> None:
+    def __init__(self, image: str) -> None:
         from testcontainers.core.container import DockerContainer  # slow
 
         self._password = secrets.token_urlsafe(18)

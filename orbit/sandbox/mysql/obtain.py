@@ -13,7 +13,7 @@ from orbit.sandbox.mysql import conda, container, debian, mysqld
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import MySQLServer, connect_existing, read_version
 from orbit.sandbox.mysql.systems import helpful_command, system_names
-from orbit.sandbox.mysql.versions import parse_version, version_to_download
+from orbit.sandbox.mysql.versions import DEFAULT_SERIES, parse_version, version_to_download
 from orbit.sandbox.mysql.ways import DSN_VARIABLE, VERSION_VARIABLE, Finding, Way, plan, report
 
 if TYPE_CHECKING:
@@ -127,8 +127,9 @@ class _Obtain:
                     raise SandboxError(str(error)) from error
                 return connect_existing(dsn, way=way.value)
             case Way.DOCKER:
-                self._on_progress(f"starting {container.IMAGE} in a container")
-                return _started(way, container.MySQLContainer())
+                image = f"mysql:{self._download}"
+                self._on_progress(f"starting {image} in a container")
+                return _started(way, container.MySQLContainer(image))
             case Way.PATH:
                 program = self._path_program()
             case Way.DEBIAN:
@@ -151,6 +152,8 @@ class _Obtain:
         return mysqld.identify((str(target) if target.name == "mysqld" else found,))
 
     def _look_at_apt(self) -> Finding:
+        if _numbers(self._download) < DEFAULT_SERIES:  # saves the download of a wrong one
+            return Finding(usable=False, says=f"it is newer than MySQL {self._download}")
         if self._cache.kept(debian.FOLDER) is not None:
             return Finding(usable=True, says="already downloaded")
         obstacle = debian.read_facts(self._environ).obstacle()

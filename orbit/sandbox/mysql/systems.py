@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 _JOIN = 'sudo usermod -aG docker "$USER" && newgrp docker'
 _START = f"sudo systemctl start docker && {_JOIN}"
-# Each gives MySQL 8.4. The distributions' own packages are often MariaDB or MySQL 8.0.
+# Each gives MySQL 8.4. The distributions' own packages are often MariaDB.
 _COMMANDS = {
     "darwin": "brew install mysql@8.4 && brew link --force mysql@8.4",
     "debian": f"sudo apt-get install docker.io && {_JOIN}",

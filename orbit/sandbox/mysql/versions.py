@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from orbit.mysql.checks.profiles import OLDEST_MYSQL
 
 DEFAULT_SERIES = (8, 4)
+"""What the sandbox takes from Docker or conda-forge, unless another version is wanted."""
 _NUMBER = re.compile(r"(?<![\w.])(\d{1,3})\.(\d{1,3})\.(\d{1,3})")
 _PROGRAM = re.compile(r"\bVer\s+(\S+)")
 

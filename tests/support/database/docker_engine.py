@@ -24,7 +24,8 @@ from typing import TYPE_CHECKING
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql import debian
 from orbit.sandbox.mysql.cache import Cache, cache_root
-from orbit.sandbox.mysql.container import IMAGE, engine_version
+from orbit.sandbox.mysql.container import engine_version
+from orbit.sandbox.mysql.versions import version_to_download
 from orbit.sandbox.processes.child import end, spawn, tail
 from tests.support.processes.waiting import wait_until
 
@@ -149,7 +150,7 @@ def _import_image(address: str) -> None:
             _add_text(tar, "etc/passwd", "root:x:0:0::/:/bin/sh\n")
             _add_text(tar, "entry.sh", _ENTRY)
         image.seek(0)
-        repository, tag = IMAGE.split(":")
+        repository, tag = "mysql", version_to_download(())
         changes = "changes=ENTRYPOINT%20%5B%22/bin/sh%22,%22/entry.sh%22%5D&changes=EXPOSE%203306"
         said = _request(address, "POST", f"/images/create?fromSrc=-&repo={repository}&tag={tag}&{changes}", image)
     assert b"sha256:" in said, said

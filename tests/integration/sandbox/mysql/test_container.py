@@ -87,7 +87,7 @@ def test_a_container_is_a_server_like_any_other_and_is_removed(engine: Engine) -
 
     answer = subprocess.run(
         [sys.executable, "-c", FAULTS],
-        env={**os.environ, **engine.environ},
+        env={**os.environ, **engine.environ, "ORBIT_SANDBOX_MYSQL_VERSION": ""},
         capture_output=True,
         text=True,
         check=False,

@@ -314,6 +314,16 @@ def test_a_failed_conda_client_is_quoted_and_nothing_is_kept(tmp_path: Path) -> 
     assert list((tmp_path / "cache/programs").iterdir()) == []
 
 
+def test_mysql_8_0_is_the_oldest_supported_release_from_conda_forge(tmp_path: Path) -> None:
+    conda = tmp_path / "conda"
+    conda.write_text('#!/bin/sh\necho "$@"\nexit 3\n')
+    conda.chmod(0o755)
+    wanted = {"CONDA_EXE": str(conda), "ORBIT_SANDBOX_MYSQL_VERSION": "8.0"}
+
+    with pytest.raises(NoMySQL, match=r"--override-channels --channel conda-forge .* mysql-server=8\.0\.28\n"):
+        mysql_server({**only_path(tmp_path / "bin", tmp_path / "cache"), **wanted})
+
+
 @pytest.mark.parametrize("wanted", ["5.7", "99.1", "latest"])
 def test_another_version_than_the_wanted_one_is_refused(mysql: MySQLServer, wanted: str) -> None:
     with pytest.raises(SandboxError, match=f"ORBIT_SANDBOX_MYSQL_VERSION .*{wanted}"):
