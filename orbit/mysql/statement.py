@@ -52,7 +52,7 @@ class _OceanBaseCompiler(MySQLCompiler_mysqldb):
 
 
 class _Dialect(MySQLDialect_aiomysql):
-    """The dialect for MySQL 8.4 with our session settings, which SQLAlchemy would otherwise read from a server."""
+    """The dialect for MySQL with our session settings, which SQLAlchemy would otherwise read from a server."""
 
     supports_statement_cache = True
     server_version_info = (8, 4, 0)

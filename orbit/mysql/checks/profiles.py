@@ -146,8 +146,13 @@ PROFILES: Final = (
     Profile(
         "Aurora",
         "^aurora_version=",
+        # Aurora has no files to flush. Its manual lists this parameter among those that do not apply.
+        tuple(rule for rule in _MYSQL if rule.variable != "innodb_flush_method"),
         to_set="set {name} to {value} in Aurora's DB cluster parameter group",
-        switches={"log_bin": "set binlog_format to ROW in Aurora's DB cluster parameter group, and reboot the writer"},
+        switches={
+            "log_bin": "set binlog_format to ROW in Aurora's DB cluster parameter group, and reboot the writer",
+            "sync_binlog": "Aurora does not let you change it, so enable the binary log, and then ask AWS's support",
+        },
     ),
     Profile(
         "RDS",

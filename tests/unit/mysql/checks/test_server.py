@@ -133,6 +133,13 @@ def test_a_hosted_server_gets_its_providers_switch(sign: dict[str, str], switch:
     assert "SET PERSIST" not in said
 
 
+def test_aurora_3_is_judged_by_its_mysql_version_and_by_the_settings_that_apply_to_it() -> None:
+    aurora = GOOD | {"version": "8.0.28", "aurora_version": "3.04.0", "innodb_flush_method": "nosync"}
+    assert _judged(aurora) == []
+    older = aurora | {"version": "8.0.26", "aurora_version": "3.03.1", "innodb_flush_log_at_trx_commit": "0"}
+    assert [line.split()[0] for line in _judged(older)] == ["version", "innodb_flush_log_at_trx_commit"]
+
+
 def test_only_named_rules_that_cannot_know_are_waived(caplog: pytest.LogCaptureFixture) -> None:
     wrong = {"sync_binlog": "0", "group_replication_start_on_boot": "OFF", "wsrep_on": "ON"}
     problems = judge(GOOD | wrong, Requirements())
