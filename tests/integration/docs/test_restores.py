@@ -14,6 +14,7 @@ from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.integration.docs.host import Host
 from tests.support.contract.pages import Page
+from tests.support.database.binlog import reset_statement
 from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.waiting import wait_until
 
@@ -161,7 +162,7 @@ def test_two_dumps_from_different_moments_leave_each_step_once(shop, older):
         )
     shop.run(*dumps.values())
 
-    shop.rows("RESET BINARY LOGS AND GTIDS")  # as on a new server
+    shop.rows(reset_statement(shop.rows("SELECT VERSION()")[0][0]))  # as on a new server
     shop.run("mysql orbit < orbit.sql; mysql results < results.sql")
     steps = "separate.md", "### After a restore to an older state"
     for statements in blocks(*steps, "sql"):

@@ -27,6 +27,7 @@ from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sandbox.processes import tether
 from orbit.sandbox.processes.child import spawn
 from tests.support.database import wall
+from tests.support.database.binlog import reset_statement
 from tests.support.database.held_flush import local_program
 from tests.support.processes.waiting import wait_until
 
@@ -251,7 +252,7 @@ def _prepare(member: Member) -> None:
         "CHANGE REPLICATION SOURCE TO SOURCE_USER = 'recovery', SOURCE_PASSWORD = 'recovery'"
         " FOR CHANNEL 'group_replication_recovery'",
         # The accounts of each server were written to its log, and would be unknown transactions to the others.
-        "RESET BINARY LOGS AND GTIDS",
+        reset_statement(member.control.program.version.text),
         "SET GLOBAL group_replication_start_on_boot = ON",
     )
     # From now on, it joins by itself when it starts, as by default. Until then, it is read-only.

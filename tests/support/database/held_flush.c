@@ -2,7 +2,7 @@
  *
  * While the file $HELD_FLUSH/wanted exists, a flush of a file whose path contains that file's text waits. While
  * $HELD_FLUSH/broken exists, it fails. While $HELD_FLUSH/full exists, such files cannot be written or grow. The path of
- * each such call is appended to $HELD_FLUSH/held.
+ * each such call is appended to $HELD_FLUSH/held. A text can have alternatives, separated by "|".
  * Linked without libc: the mysqld may bring one of its own.
  */
 #include <errno.h>
@@ -28,7 +28,10 @@ static int is_meant(const char *folder, const char *fault, const char *path) {
     close(file);
     if (size <= 0) return 0;
     text[size] = 0;
-    return strstr(path, text) != NULL;
+    char *rest;
+    for (char *part = strtok_r(text, "|", &rest); part; part = strtok_r(NULL, "|", &rest))
+        if (strstr(path, part)) return 1;
+    return 0;
 }
 
 static void note(const char *folder, const char *path) {

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 SOURCE: Final = Path(__file__).with_suffix(".c")
 BINARY_LOG: Final = "/binlog."
-REDO_LOG: Final = "/#ib_redo"
+REDO_LOG: Final = "/#ib_redo|/ib_logfile"
+"""The files have the second name before MySQL 8.0.30."""
 
 
 @dataclass(frozen=True, slots=True)

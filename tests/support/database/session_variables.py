@@ -1,6 +1,6 @@
 """What each session variable of MySQL could change here, if `orbit.mysql.connection.session` does not set it.
 
-This covers MySQL 8.4 to 9.7. Add a new variable here with the reason why all its values are harmless, or to
+This covers MySQL 8.0 to 9.7. Add a new variable here with the reason why all its values are harmless, or to
 the list of what each connection sets, or to what `orbit.mysql.checks` refuses.
 """
 
@@ -93,10 +93,12 @@ HARMLESS: Final = {
     "max_sp_recursion_depth": _ABSENT + "stored procedures",
     "max_user_connections": "refuses a login with error 1226; the program waits and tries again",
     "min_examined_row_limit": _LOG,
+    "myisam_repair_threads": _ABSENT + "MyISAM tables",
     "myisam_sort_buffer_size": _ABSENT + "MyISAM tables",
     "myisam_stats_method": _ABSENT + "MyISAM tables",
     "net_buffer_length": _MEMORY,
     "net_retry_count": "how often an interrupted read is tried again",
+    "new": _ABSENT + "the partitioning of NDB tables",
     "old_alter_table": _DDL,
     "optimizer_max_subgraph_pairs": _PLAN,
     "optimizer_prune_level": _PLAN,
@@ -143,6 +145,7 @@ HARMLESS: Final = {
     "show_create_table_skip_secondary_engine": _ABSENT + "SHOW CREATE TABLE",
     "show_create_table_verbosity": _ABSENT + "SHOW CREATE TABLE",
     "show_gipk_in_create_table_and_information_schema": "about tables without a primary key, and every table has one",
+    "show_old_temporals": _ABSENT + "time columns from before MySQL 5.6",
     "sort_buffer_size": _MEMORY,
     "sql_buffer_result": _MEMORY,
     "sql_generate_invisible_primary_key": "about tables without a primary key, and every table has one",
@@ -158,6 +161,7 @@ HARMLESS: Final = {
     "transaction_alloc_block_size": _MEMORY,
     "transaction_allow_batching": _ABSENT + "NDB tables",
     "transaction_prealloc_size": _MEMORY,
+    "transaction_write_set_extraction": _REPLICATION,
     "updatable_views_with_limit": _ABSENT + "SQL views",
     "use_secondary_engine": _OWN,
     "warning_count": _OWN,

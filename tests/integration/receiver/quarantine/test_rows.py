@@ -140,6 +140,11 @@ async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> No
 
 async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> None:
     await opened(receiver).keep(conflict(1))
+    # MySQL 8.0 rightly scans an empty inbox.
+    store = receiver.store()
+    for number in range(1, 21):
+        await store.apply(an_event(number, version=number))
+    await receiver.sql("ANALYZE TABLE receiver_inbox")
     scope = {"consumer_name": NAME, "queue_id": QUEUE}
     given: dict[str, Any] = {**scope, "delivery_id": "d", "event_sha256": "", "task_ids": ["t"], "new_id": "n"}
     given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256", "id", "member"), "")

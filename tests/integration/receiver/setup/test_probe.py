@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from tests.support.database.binlog import log_position
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.bench import PATIENT, Bench
 from tests.support.timeouts import timing_out
@@ -19,9 +20,9 @@ async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(re
     store = receiver.store()
     for number in range(3):
         await store.apply(an_event(number, version=number + 1))
-    before, logged = (await receiver.inbox(), await receiver.views()), await _log_position(receiver)
+    before, logged = (await receiver.inbox(), await receiver.views()), await log_position(receiver.dsns.admin)
     assert await receiver.probe().prove_commit()
-    assert await _log_position(receiver) > logged
+    assert await log_position(receiver.dsns.admin) > logged
     assert (await receiver.inbox(), await receiver.views()) == before
 
 
@@ -67,8 +68,3 @@ async def test_others_start_while_the_commit_of_one_start_hangs(receiver: Bench,
         assert passed["COMMIT"] is (events > 1)
         release.set()
         assert await hanging
-
-
-async def _log_position(receiver: Bench) -> tuple[str, int]:
-    (status,) = await receiver.sql("SHOW BINARY LOG STATUS")
-    return status["File"], status["Position"]

@@ -62,13 +62,14 @@ async def filled(platform_dsn: DSN) -> AsyncIterator[tuple[Shop, str]]:
 
 
 async def plan(shop: Shop, statement: Statement, parameters: Mapping[str, Parameter]) -> str:
-    """MySQL's plan as a tree, in words."""
+    """MySQL's plan as a tree, in words, without the costs."""
     explain = Statement("EXPLAIN FORMAT=TREE " + statement.text, statement.names, statement.constants)
 
     async def work(tx: Transaction) -> str:
         return str((await tx.fetch(explain, parameters))[0][0]).replace(PREFIX, "")
 
-    return await undone(shop.platform.pool, work)
+    # MySQL 8.0 writes a lookup's condition without spaces.
+    return re.sub(r"(?<=\w)=", " = ", re.sub(r"  \(cost=.*", "", await undone(shop.platform.pool, work)))
 
 
 def window_of(subscription: str) -> str:
@@ -81,12 +82,12 @@ async def test_a_claim_reads_its_window_and_the_first_of_the_others(filled: tupl
     tree = await plan(shop, sql.CLAIMABLE, {"subscription_id": subscription, "room": 16})
 
     window = "ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 3"
-    assert re.findall(r" Index lookup on deliveries using (\w+) \((.*?)\)  ", tree) == [window, window]
-    assert re.findall(r"Covering index lookup on deliveries using (\w+) \((.*?)\)  ", tree) == [
+    assert re.findall(r" Index lookup on deliveries using (\w+) \((.*)\)", tree) == [window, window]
+    assert re.findall(r"Covering index lookup on deliveries using (\w+) \((.*)\)", tree) == [
         ("ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 0"),
         ("ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 5"),
     ]
-    assert re.findall(r"\w+ \w+ \w+ scan.*?\)  ", tree) == [f"Covering index range scan on {window_of(subscription)}  "]
+    assert re.findall(r"\w+ \w+ \w+ scan.*\)", tree) == [f"Covering index range scan on {window_of(subscription)}"]
     assert re.findall(r"Sort: .*", tree) == re.findall(r"Sort: .*, limit input to 1 row.*", tree)
     assert "Table scan" not in tree
 
