@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help
 help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z0-9.-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9.-]+:.*## / {printf "%-24s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: venv
 venv: $(installed) ## Create .venv from requirements.lock, again whenever the lock changes
@@ -79,7 +79,7 @@ test-all: export CI = true
 test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
 	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
 	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
-	@for target in lint docs test test-medium test-long test-embedded test-lowest test-django test-themes compat test-oceanbase test-mysql-8.4; do \
+	@for target in lint docs test test-medium test-long test-embedded test-lowest test-django test-themes compat test-oceanbase test-oldest-mysql test-mysql-8.4; do \
 	  $(MAKE) $$target || exit; \
 	done
 
@@ -99,11 +99,18 @@ test-quick-checks: prepare ## Check the newest release's programs, the data of a
 	  tests/compat/check_upgrade.py $(compat)
 
 .PHONY: prepare
-prepare: .cache/django-newest/.installed .cache/plugins/.installed mysql
+prepare: .cache/django-newest/.installed .cache/plugins/.installed mysql oldest-mysql
 
 .PHONY: mysql
 mysql: $(installed)
 	@python -c 'from orbit.sandbox import mysql_server; mysql_server().close()'
+
+# The sandbox asks each server for its version, and refuses any other. Docker or a conda client provides this one.
+on_oldest_mysql := ORBIT_SANDBOX_MYSQL_VERSION=8.0.28
+
+.PHONY: oldest-mysql
+oldest-mysql: $(installed)
+	@$(on_oldest_mysql) python -c 'from orbit.sandbox import mysql_server; mysql_server().close()'
 
 # Applications choose their versions. A second environment has the lowest ones that pyproject.toml allows, and takes the
 # tools of the tests from the first. PYTHONPATH would not reach the processes that tests start.
@@ -190,15 +197,29 @@ test-django: test-plugins .cache/mysqlclient/.installed $(django_sites:=/.mysqlc
 	@PYTHONPATH=$(CURDIR)/.cache/mysqlclient SITE_DRIVER=mysqlclient \
 	  pytest -q tests/faults/once/test_commits.py tests/integration/receiver/receipts/test_rules.py
 
-# The sandbox asks each server for its version, and refuses any other.
+core_tests := tests/integration/mysql tests/integration/receiver/inbox \
+  tests/integration/receiver/outbox/test_commits.py tests/integration/receiver/embedded/test_node.py \
+  tests/integration/receiver/flows tests/integration/receiver/celery/test_backend.py \
+  tests/integration/server/records tests/integration/server/services/workers/test_claim.py \
+  tests/integration/server/services/workers/test_search.py tests/integration/server/services/tasks/test_search.py \
+  tests/integration/receiver/dashboard/test_pages.py
+
+.PHONY: test-oldest-mysql
+test-oldest-mysql: $(installed) ## Test logins, the inbox, the relay, joins, claims and an embedded Orbit on the oldest MySQL that is allowed; needs Docker or a conda client
+	@$(on_oldest_mysql) pytest $(parallel) $(core_tests)
+
+# In one process, because a further one would need longer for its start and its server than for its tests.
+.PHONY: test-oldest-mysql-quick
+test-oldest-mysql-quick: $(installed) ## Test only the plans of claims, and a task's whole path, on that MySQL
+	@$(on_oldest_mysql) pytest -q \
+	  tests/integration/server/services/workers/test_claim.py::test_the_reads_of_a_claim_go_by_their_indexes \
+	  tests/integration/server/services/workers/test_search.py::test_the_searches_read_their_indexes_in_order \
+	  tests/integration/server/records/test_deliveries.py \
+	  tests/integration/receiver/embedded/test_node.py::test_a_killed_node_is_started_again_and_ends_with_a_killed_worker
+
 .PHONY: test-mysql-8.4
-test-mysql-8.4: $(installed) ## Test the inbox, the relay, joins, claims and an embedded Orbit on the oldest MySQL that is allowed; needs Docker or a conda client
-	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest $(parallel) tests/integration/receiver/inbox \
-	  tests/integration/receiver/outbox/test_commits.py tests/integration/receiver/embedded/test_node.py \
-	  tests/integration/receiver/flows tests/integration/receiver/celery/test_backend.py \
-	  tests/integration/server/records/test_baseline.py tests/integration/server/services/workers/test_claim.py \
-	  tests/integration/server/services/workers/test_search.py tests/integration/server/services/tasks/test_search.py \
-	  tests/integration/receiver/dashboard/test_pages.py
+test-mysql-8.4: $(installed) ## Run the tests of test-oldest-mysql on the oldest MySQL that is recommended
+	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest $(parallel) $(core_tests)
 
 .PHONY: test-oceanbase
 test-oceanbase: $(installed) ## Test the platform and the receiver on seekdb, OceanBase's single-node build (Linux)
