@@ -26,7 +26,10 @@ TASK_OF_EVENT: Final = (
 )
 
 metadata: Final = MetaData()
-"""All tables of the receiver, for Alembic's `target_metadata` or for `create_all`."""
+"""All tables of the receiver, for Alembic's `target_metadata` or for `create_all`.
+
+It lacks those of an embedded Orbit, so hide these from Alembic with `include_name_embedded`.
+"""
 
 _OPTIONS: Final[dict[str, Any]] = {
     "mysql_engine": "InnoDB",
@@ -331,7 +334,10 @@ PLATFORM_TABLES: Final = frozenset(
 
 
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
-    """Hide the receiver's tables from Alembic's autogenerate: `context.configure(include_name=include_name)`."""
+    """Hide the receiver's tables from Alembic's autogenerate: `context.configure(include_name=include_name)`.
+
+    This is only for a separate Orbit. Alembic would drop an embedded one's tables; use `include_name_embedded`.
+    """
     return type_ != "table" or name not in metadata.tables
 
 

@@ -6,7 +6,7 @@ from sqlalchemy import NullPool, create_engine
 
 from tests.support.checkout import ROOT
 
-HANDLER, LIFESPAN, TEST, WITH_FILTER, WITH_METADATA, WITH_EMBEDDED = re.findall(
+HANDLER, LIFESPAN, TEST, WITH_FILTER, WITH_METADATA = re.findall(
     r"```python\n(.*?)```", (ROOT / "docs/reference/library.md").read_text(), re.DOTALL
 )
 
