@@ -38,6 +38,7 @@ def is_shared(setting: object = None) -> bool | None:
     return given in (True, "1")
 
 
+@lru_cache(256)  # each call of `once` needs the same two statements
 def qualified(sql: str, database: str) -> str:
     """Return one of our own statements with a database before each of its tables."""
     quoted = database.replace("`", "``")
