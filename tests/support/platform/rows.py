@@ -54,5 +54,10 @@ async def waiting_for_lock(mysql: MySQLServer, dsn: DSN, table: str) -> None:
 
 
 async def statement_counts(mysql: MySQLServer, dsn: DSN) -> Counter[str]:
-    """The number of statements of each kind that the server has counted for the account of this DSN."""
-    return await asyncio.to_thread(statements, mysql.admin, dsn.user)
+    """The number of statements of each kind that the server has counted for the account of this DSN.
+
+    `DO` is left out, because each idle connection sends one every few seconds, whatever the test does.
+    """
+    counts = await asyncio.to_thread(statements, mysql.admin, dsn.user)
+    del counts["do"]
+    return counts

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit.mysql.connection import hosts
 from orbit.mysql.group_commit import GroupTally
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import QueueLimits, TaskState
@@ -314,9 +316,11 @@ async def test_the_tasks_of_a_busy_worker_cost_few_statements(
 
 
 async def test_a_task_in_a_group_of_eight_costs_few_statements(
-    shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer
+    shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What MySQL counts from submission to the last confirmed end: `make bench BENCH=statements` measures the same."""
+    """What MySQL counts from submission to the last confirmed end."""
+    # Otherwise, a reading lane asks every few seconds whether its server is still the primary.
+    monkeypatch.setattr(hosts, "TRUSTED_S", math.inf)
 
     async def work() -> Counter[str]:
         before = await statement_counts(mysql, platform_dsn)
@@ -331,5 +335,4 @@ async def test_a_task_in_a_group_of_eight_costs_few_statements(
     used = await work()
     assert used["commit"] == 4, "one for each step"
     assert used["rollback"] == 0, "looking needs no transaction"
-    # Submission 6, look and claim 8, starts 6, finishes 6, and the commits.
-    assert used.total() <= 30, used
+    assert used.total() <= 29, used
