@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bench.harness.agent import AgentFailed
@@ -57,15 +59,20 @@ class Project(System):
     def fill(self, keys: int) -> int:
         """Store so many keys. Return the bytes of the table with its index."""
         with admin_cursor(self._admin) as cursor:
-            cursor.execute(f"SET SESSION sql_log_bin = 0, cte_max_recursion_depth = {CHUNK}")
+            cursor.execute("SET SESSION wait_timeout = 3600")  # it is idle during the fill
             # The redo log only matters after a crash. It is on again for the measurements.
             cursor.execute("ALTER INSTANCE DISABLE INNODB REDO_LOG")
-            for first in range(0, keys, CHUNK):
-                last = min(first + CHUNK, keys) - 1
-                cursor.execute(_FILL, {"first": first, "last": last, "source": SOURCE, "keys": keys})
+            with ThreadPoolExecutor(2) as threads:
+                list(threads.map(partial(self._fill_chunk, keys), range(0, keys, CHUNK)))
             self._flush_pages()
             cursor.execute("ALTER INSTANCE ENABLE INNODB REDO_LOG")
         return table_bytes(self._admin, self._dsn.database)["receiver_messages"]
+
+    def _fill_chunk(self, keys: int, first: int) -> None:
+        with admin_cursor(self._admin) as cursor:
+            cursor.execute(f"SET SESSION sql_log_bin = 0, cte_max_recursion_depth = {CHUNK}")
+            last = min(first + CHUNK, keys) - 1
+            cursor.execute(_FILL, {"first": first, "last": last, "source": SOURCE, "keys": keys})
 
     @contextmanager
     def celery_on(self, redis: System) -> Iterator[Agent]:

@@ -38,8 +38,8 @@ def table(file: Mapping[str, Any]) -> str:
 
 
 def _rows(result: Mapping[str, Any]) -> Iterator[list[str]]:
-    """Only the first row of a case names it and its sides."""
-    for number, line in enumerate(lines(result)):
+    """Only the first row of a case names it and its sides, so the units that both sides have come first."""
+    for number, line in enumerate(sorted(lines(result), key=lambda line: line.reference is None)):
         case, subject, reference = "", _figure(line.subject), _figure(line.reference)
         if number == 0:
             case, subject = result["case"], f"{result['subject_name']}: {subject}"

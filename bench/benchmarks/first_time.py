@@ -5,7 +5,7 @@ The keys are random UUIDs. Messages follow each other on one connection, so the 
 The Celery task has late acknowledgements and stores no result, and its two children keep their connections. Its CPU
 time is that of the worker with its children, of Redis and of MySQL, but not that of the sender.
 
-A table of ten million keys is compared with a new one on the same server. MySQL's default buffer pool holds a small
+A table of five million keys is compared with a new one on the same server. MySQL's default buffer pool holds a small
 part of it. Nearly each new key then changes another page, which MySQL can write after the round. So its CPU time lasts
 until all pages are written, while the rate ends with the last COMMIT.
 """
@@ -27,7 +27,7 @@ ROUNDS: Final = 5
 WARM_UP: Final = 100
 REFERENCES: Final = {"beside no check": "without", "beside get_or_create": "get_or_create"}
 TASK: Final = "a Celery task"
-MANY_KEYS: Final = "ten million keys"
+MANY_KEYS: Final = "five million keys"
 
 
 def measure(run: Run) -> None:
@@ -55,7 +55,7 @@ def _compare_checks(run: Run, project: Project) -> None:
 
 def _compare_tasks(run: Run, project: Project) -> None:
     run.uses("Celery", f"{version('celery')}, task_acks_late=True, prefork")
-    ways, tasks = ("first_time", "without"), run.scaled(1_000, least=100)
+    ways, tasks = ("first_time", "without"), run.scaled(600, least=100)
     with running_redis(run, project.folder) as redis, project.celery_on(redis) as sender:
         for way in ways:
             project.tasks(sender, way, WARM_UP)
@@ -63,7 +63,7 @@ def _compare_tasks(run: Run, project: Project) -> None:
 
 
 def _compare_sizes(run: Run, *, full: Project, new: Project) -> None:
-    keys, messages = run.scaled(10_000_000, least=1_000), run.scaled(1_000, least=20)
+    keys, messages = run.scaled(5_000_000, least=1_000), run.scaled(1_000, least=20)
     begun = time.monotonic()
     table_bytes = full.fill(keys)
     run.say(f"{keys} keys in {time.monotonic() - begun:.0f} s")

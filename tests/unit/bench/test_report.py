@@ -34,6 +34,15 @@ def test_a_table_has_the_median_and_the_range_of_all_rounds():
     ]
 
 
+def test_a_unit_that_only_the_subject_has_comes_last():
+    file = saved(subject=[2], reference=[1])
+    file["results"][0]["samples"]["subject"][0]["values"] = {"commits": 3, "tasks/s": 2}
+    assert [row[1:4] for row in cells(table(file))[:2]] == [
+        ["tasks/s", "subject: 2", "reference: 1"],
+        ["commits", "3", ""],
+    ]
+
+
 def test_a_case_needs_no_reference():
     assert cells(table(saved(subject=[0.5])))[0] == ["busy", "tasks/s", "subject: 0.5", "", ""]
 
