@@ -74,7 +74,7 @@ class Announcement(Run):
             with suppress(Withdrawn):
                 self.receive()
         elif end["code"] == "EXECUTION_DEADLINE":
-            request.on_timeout(False, self._hard_s)
+            self._time_out()
         else:
             self._fail(_lost(end))
 

@@ -83,7 +83,7 @@ class Execution(Run):
         except TimeLimitReached as error:
             receipts.note_failure()
             with following():  # it calls the errbacks
-                request.on_timeout(False, self._hard_s)
+                self._time_out()
             exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
             raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.details_of(exceeded)) from None
         if not info:

@@ -11,10 +11,11 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from billiard.einfo import ExceptionInfo
-from celery import signals
+from celery import VERSION, signals
 from celery.app import trace
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
+from celery.exceptions import TimeLimitExceeded
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
 from celery.worker.state import revoked
@@ -110,8 +111,21 @@ class Run:
         except type(error):
             info, context = ExceptionInfo(), Context(self._context)
             task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
-            about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
-            signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
+            self._signal_failure(error, info)
+
+    def _time_out(self) -> None:
+        """Report that the hard time limit has ended the task."""
+        self._request.on_timeout(False, self._hard_s)
+        if VERSION < (5, 7):  # these versions leave the signal to their pool
+            try:
+                raise TimeLimitExceeded(self._hard_s)
+            except TimeLimitExceeded as error:
+                self._signal_failure(error, ExceptionInfo())
+
+    def _signal_failure(self, error: Exception, info: ExceptionInfo) -> None:
+        request = self._request
+        about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
+        signals.task_failure.send(sender=self._task, exception=error, traceback=info.traceback, **about)
 
     def _stored_state(self) -> str:
         """Celery's cache may have a success that a hook has read, but that never committed."""

@@ -13,6 +13,7 @@ from collections import defaultdict
 from unittest.mock import ANY
 
 import pytest
+from celery import VERSION
 
 from tests.support.celery_compared.flows_with_redis import FLOWS
 from tests.support.celery_compared.systems import RUN_S, Systems, running_redis
@@ -51,7 +52,9 @@ ERRBACK = "errback of sleeps: TimeLimitExceeded"
 
 
 def at_hard_limit(steps):
-    """Celery's worker reports the failure twice."""
+    """Since 5.7, Celery calls the hooks, and its worker reports the failure twice."""
+    if VERSION < (5, 7):
+        return [*steps, TIMED_OUT], [*steps, TIMED_OUT]
     return [*steps, TIMED_OUT, *HOOKS_OF_TIMEOUT, TIMED_OUT], [*steps, *HOOKS_OF_TIMEOUT, TIMED_OUT]
 
 
