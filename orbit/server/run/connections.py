@@ -16,6 +16,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.protocols.utils import ClientDisconnected
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 
 from orbit.network.gathered import gathered
@@ -24,6 +25,7 @@ from orbit.server.web.errors import refuse
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Iterable
 
     from starlette.responses import Response
     from uvicorn._types import ASGISendEvent
@@ -226,9 +228,18 @@ class WebSocketConnection(WebSocketsSansIOProtocol):
         self._places = places
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Give the place back that the HTTP connection had taken."""
+        """Give the place back that the HTTP connection had taken, and wake up a waiting `send`."""
         self._places.leave(self.transport)
+        self.writable.set()
         super().connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        """Make `send` wait while the client does not read. Before 0.52.1, uvicorn would buffer without limit."""
+        self.writable.clear()
+
+    def resume_writing(self) -> None:
+        """Let `send` continue."""
+        self.writable.set()
 
     def data_received(self, data: bytes) -> None:
         """Refuse a handshake that older versions of websockets cannot parse. They would leave the connection open."""
@@ -254,22 +265,33 @@ class WebSocketConnection(WebSocketsSansIOProtocol):
         if status == HTTPStatus.SWITCHING_PROTOCOLS:
             super().handle_connect(event)
             return
-        self.handshake_initiated = self.handshake_complete = self.close_sent = True
         refused = _refused_handshake(event.headers.get_all("Sec-WebSocket-Version"), status)
-        response = self.conn.reject(refused.status_code, bytes(refused.body).decode())
-        for name, value in refused.headers.items():
+        self._reject(refused.status_code, refused.headers.items(), bytes(refused.body))
+
+    async def send(self, message: ASGISendEvent) -> None:
+        """Send a message when the client has room for it. Raises ClientDisconnected if the connection is ending."""
+        await self.writable.wait()
+        if self.transport.is_closing():
+            raise ClientDisconnected
+        if message["type"] == "websocket.http.response.body":
+            # Older versions of uvicorn would send Content-Length twice, and all would log an error after the refusal.
+            assert self.initial_response is not None, "the head of an answer comes before its body"
+            assert not message.get("more_body"), "an error body has one part"
+            status, headers, _ = self.initial_response
+            self._reject(status, headers, message["body"])
+        else:
+            await super().send(message)
+
+    def _reject(self, status: int, headers: Iterable[tuple[str, str]], body: bytes) -> None:
+        self.handshake_initiated = self.handshake_complete = self.close_sent = True
+        response = self.conn.reject(status, body.decode())
+        for name, value in headers:
             if name in response.headers:
                 del response.headers[name]
             response.headers[name] = value
         self.conn.send_response(response)
         self.transport.write(b"".join(self.conn.data_to_send()))
         self.transport.close()
-
-    async def send(self, message: ASGISendEvent) -> None:
-        """Send a message. After a refused handshake, uvicorn would otherwise log an error."""
-        await super().send(message)
-        if self.initial_response is not None and self.close_sent:
-            self.handshake_complete = True
 
 
 def _refused_handshake(versions: list[str], status: int) -> Response:
