@@ -20,13 +20,17 @@ FOR_DEVELOPERS = {"dev", "fuzz", "bench"}
 
 
 def bounds() -> dict[str, Version]:
-    """The lowest version of everything that users install. Raises ValueError if a requirement has none."""
+    """The lowest version of everything that users install, with any extra.
+
+    Raises ValueError if a requirement has none.
+    """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = [group for name, group in project["optional-dependencies"].items() if name not in FOR_DEVELOPERS]
     found = {}
     for requirement in (Requirement(text) for group in (project["dependencies"], *extras) for text in group):
         if requirement.name != project["name"]:
-            (found[requirement.name],) = (Version(one.version) for one in requirement.specifier if one.operator == ">=")
+            (bound,) = (Version(clause.version) for clause in requirement.specifier if clause.operator == ">=")
+            found[requirement.name] = min(bound, found.get(requirement.name, bound))
     return found
 
 

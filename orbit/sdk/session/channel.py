@@ -83,12 +83,12 @@ class Channel:
             async with asyncio.timeout(limits.handshake_s):
                 connection = await _Connect(
                     url,
+                    # With a socket of ours, the library uses no proxy of the environment.
                     sock=await connect_tcp(*_address(url)),
                     subprotocols=[Subprotocol(subprotocol)],
                     compression=None,
                     additional_headers={"Authorization": f"Bearer {token.reveal()}"},
                     user_agent_header=USER_AGENT,
-                    proxy=None,
                     open_timeout=None,
                     # The protocol's own heartbeat detects a dead connection sooner. The library still answers pings.
                     ping_interval=None,

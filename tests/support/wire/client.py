@@ -8,11 +8,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 from websockets.typing import Subprotocol
 
+from orbit.network.connect import connect as connect_tcp
 from orbit.protocol.json.values import new_id
 from orbit.protocol.session.machine import ClientSession, Ended, Push, RefusedRequest, Reply, Welcomed
 from tests.support.contract.published import check_frame
@@ -41,12 +43,13 @@ class Closed(Exception):
 @asynccontextmanager
 async def upgraded(base_url: str, path: str, token: str, subprotocol: str) -> AsyncIterator[ClientConnection]:
     """An upgraded connection on which nothing was sent yet."""
+    address = urlsplit(base_url)
     async with connect(
         base_url.replace("http://", "ws://") + path,
+        sock=await connect_tcp(address.hostname, address.port),  # so that no proxy of the environment is used
         subprotocols=[Subprotocol(subprotocol)],
         additional_headers={"Authorization": f"Bearer {token}"},
         compression=None,
-        proxy=None,
         ping_interval=None,
         close_timeout=2,
     ) as connection:

@@ -40,7 +40,7 @@ async def test_a_result_has_its_children_its_time_and_its_traceback(site):
     def check():
         child, step = result.parent.children
         assert (child.id, step.id) == (result.get(timeout=0), result.id)
-        assert began <= result.date_done <= datetime.now(UTC)
+        assert began <= result.date_done.replace(tzinfo=UTC) <= datetime.now(UTC)  # Celery 5.3 gives no time zone
         assert "in fail" in child.traceback
         with pytest.raises(KeyError, match="child"):
             child.get(timeout=0)

@@ -106,6 +106,19 @@ async def test_a_refused_upgrade_is_an_http_error_with_the_platforms_code(status
     assert caught.value.__context__ is None
 
 
+async def test_a_refusal_that_a_proxy_sends_in_chunks_keeps_its_code() -> None:
+    content = b'{"code":"SOME_CODE","message":"m","request_id":"r-7"}'
+
+    def refuse(_: ServerConnection, __: Request) -> Response:
+        headers = Headers({"Transfer-Encoding": "chunked", "Connection": "close"})
+        return Response(401, "Unauthorized", headers, b"%x\r\n%b\r\n0\r\n\r\n" % (len(content), content))
+
+    async with server(process_request=refuse) as port:
+        with pytest.raises(HTTPError) as caught:
+            await dial(port)
+    assert (caught.value.status, caught.value.code) == (401, "SOME_CODE")
+
+
 async def test_a_redirect_is_not_followed_and_the_token_does_not_travel_on() -> None:
     elsewhere: list[bytes] = []
 
