@@ -15,10 +15,10 @@ from traceback import walk_stack
 import pytest
 from _pytest.mark.expression import Expression
 
-from bench.peers.seekdb import installed
 from orbit.mysql.statement import statement_of
 from orbit.mysql.transaction import Transaction
 from tests.support.checkout import ROOT
+from tests.support.database.seekdb_server import installed
 
 _RECEIVER = "tests/integration/receiver"
 _SERVER = "tests/integration/server"

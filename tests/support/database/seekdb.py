@@ -11,9 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
-from bench.peers.seekdb import start_seekdb
 from orbit.mysql.dsn import DSN
 from orbit.sandbox import MySQLServer
+from tests.support.database.seekdb_server import start_seekdb
 
 _WAITING = "SELECT COUNT(DISTINCT session_id) AS waiting FROM oceanbase.__all_virtual_lock_wait_stat"
 _RELAYS: dict[int, _Relay] = {}

@@ -1,4 +1,4 @@
-"""seekdb, OceanBase's single-node build, as a server for benchmarks and tests.
+"""seekdb, OceanBase's single-node build, as a server for tests.
 
 It listens on all addresses and has telemetry, so it runs alone in a network namespace without a way out. It is reached
 through its Unix socket.
@@ -19,10 +19,10 @@ from typing import Final
 
 import pymysql
 
-from bench.harness.agent import ROOT
 from orbit.mysql.dsn import DSN
 from orbit.sandbox import Database, MySQLServer
 from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.checkout import ROOT
 
 VERSION: Final = "1.4.0.post1"
 WAY: Final = "seekdb"
