@@ -249,7 +249,8 @@ class CallScope:
     def _has_listeners(self) -> bool:
         """Whether a listener waits for the end of SQLAlchemy's transaction. If none does, ending it is skipped."""
         connection = self._connection
-        if connection._has_events and (connection.dispatch.commit or connection.dispatch.rollback):  # noqa: SLF001
+        has_events = connection._has_events or connection.engine._has_events  # noqa: SLF001
+        if has_events and (connection.dispatch.commit or connection.dispatch.rollback):
             return True
         if "session" not in vars(self):
             return False

@@ -4,7 +4,7 @@ import threading
 from contextlib import suppress
 
 import pytest
-from sqlalchemy import event
+from sqlalchemy import Engine, event
 
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.inbox.outcome import HandlerFailed
@@ -77,6 +77,19 @@ async def test_an_unanswered_commit_is_announced_as_neither(receiver, listening)
         with pytest.raises(CommitUnconfirmed):
             await apply(receiver.lane(dsn.with_host("127.0.0.1", proxy.port)), listening(heard))
     assert (armed.fired, names(heard), await notes(receiver)) == (True, ["before_commit"], {"handler"})
+
+
+async def test_listeners_of_all_engines_hear_of_a_call_that_does_not_use_sqlalchemy(lane):
+    heard = []
+    listeners = {name: lambda _, name=name: heard.append(name) for name in ("begin", "commit")}
+    for name, listener in listeners.items():
+        event.listen(Engine, name, listener)
+    try:
+        await apply(lane, lambda *_: heard.append("call"))
+    finally:
+        for name, listener in listeners.items():
+            event.remove(Engine, name, listener)
+    assert heard == ["begin", "call", "commit"]
 
 
 async def test_no_thread_stays_behind(lane, listening):
