@@ -159,9 +159,6 @@ class CallScope:
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
         self._engine = engine
-        self._connection = _Connection(engine.sync_engine, dbapi)
-        self._connection.dbapi = dbapi
-        self._connection.begin()
         self.event = event
         self.dbapi = dbapi
         self.mistakes = mistakes
@@ -178,6 +175,16 @@ class CallScope:
         self.collections = young_collections()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
+        if engine.sync_engine._has_events or getattr(Connection, "_has_events", False):  # noqa: SLF001
+            _ = self._connection  # listeners of all connections also hear of a call that does not use SQLAlchemy
+
+    @cached_property
+    def _connection(self) -> _Connection:
+        connection = _Connection(self._engine.sync_engine, self.dbapi)
+        connection.dbapi = self.dbapi
+        connection.begin()
+        first: _Connection = vars(self).setdefault("_connection", connection)  # two threads can get here at once
+        return first
 
     @cached_property
     def connection(self) -> AsyncConnection:
@@ -248,6 +255,8 @@ class CallScope:
     @property
     def _has_listeners(self) -> bool:
         """Whether a listener waits for the end of SQLAlchemy's transaction. If none does, ending it is skipped."""
+        if "_connection" not in vars(self):
+            return False
         connection = self._connection
         has_events = connection._has_events or connection.engine._has_events  # noqa: SLF001
         if has_events and (connection.dispatch.commit or connection.dispatch.rollback):
