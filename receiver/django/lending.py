@@ -12,10 +12,11 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from datetime import datetime
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from weakref import WeakKeyDictionary
 
 import pymysql
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.connection.session import Application
+    from orbit.mysql.transaction import Transaction
     from receiver.handler.dbapi import GuardedConnection
     from receiver.handler.guard import Savepoint
     from receiver.handler.transaction import CallScope
@@ -58,6 +60,7 @@ _ASYNC_ATOMIC: Final = Advice(
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
 _OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
 _backend: Final = cache(load_backend)
+_databases: Final[WeakKeyDictionary[Transaction, _Database]] = WeakKeyDictionary()
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
@@ -105,10 +108,24 @@ async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
         await call.thread.run(lambda: loan.wrapper)
 
 
-@lru_cache(8)
-def _has_plugin(*methods: object) -> bool:
-    """Return whether any of the methods that begin and end a transaction is not Django's own."""
-    return not all(getattr(one, "__globals__", {}).get("__name__", "").startswith("django.") for one in methods)
+def _is_djangos(method: object) -> bool:
+    """Return whether a method is Django's own, and not that of a plugin."""
+    return bool(getattr(method, "__globals__", {}).get("__name__", "").startswith("django."))
+
+
+class _Database:
+    """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once.
+
+    `ours` is true if the entry leads to the database of the transaction.
+    """
+
+    def __init__(self, application: Application) -> None:
+        self.alias = alias()
+        self.settings = connections.settings[self.alias]
+        self.wrapper_class = original = _backend(self.settings["ENGINE"]).DatabaseWrapper
+        self.ours = original.vendor == "mysql" and name_of(self.settings) == application.database
+        begin_and_end = Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback
+        self.has_plugin = not all(map(_is_djangos, begin_and_end))
 
 
 class _Loan:
@@ -123,25 +140,21 @@ class _Loan:
 
     def __init__(self, call: CallScope) -> None:
         self.call = call
-        self.alias = alias()
-        self._database = connections.settings[self.alias]
-        self._original = original = _backend(self._database["ENGINE"]).DatabaseWrapper
+        if (database := _databases.get(call.dbapi.transaction)) is None:
+            database = _databases[call.dbapi.transaction] = _Database(call.dbapi.application)
+        self._database = database
+        self.alias = database.alias
         self._wrapper: Any = None
-        self.shared = _has_plugin(Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback) and self._ours
+        self.shared = database.has_plugin and database.ours
         self.leaving = False
         self.hooks: list[tuple[CallScope, list[_Hook]]] = []
 
     @property
-    def _ours(self) -> bool:
-        name = self.call.dbapi.application.database
-        return bool(self._original.vendor == "mysql" and name_of(self._database) == name)
-
-    @property
     def wrapper(self) -> Any:
         if self._wrapper is None:
-            if not self._ours:
+            if not self._database.ours:
                 self.call.dbapi.refuse(_OTHER_DATABASE)
-            self._wrapper = _lent(self._original)(self._database, self)
+            self._wrapper = _lent(self._database.wrapper_class)(self._database.settings, self)
             self._block = Atomic(self.alias, savepoint=True, durable=False)
             self._block.__enter__()
         return self._wrapper
