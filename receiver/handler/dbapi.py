@@ -8,9 +8,11 @@ whichever object made the statement.
 from __future__ import annotations
 
 import asyncio
+import queue
+from concurrent import futures
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
 from weakref import WeakKeyDictionary
 
 from pymysql import converters, cursors
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from orbit.mysql.connection.driver import Result
     from orbit.mysql.connection.session import Application
     from orbit.mysql.transaction import Transaction
+
+    _Sent: TypeAlias = tuple[Result, Savepoint | None]
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
@@ -133,7 +137,7 @@ class GuardedConnection(PoolProxiedConnection):
                         self.fail(error)
                     raise
             else:
-                sent = asyncio.run_coroutine_threadsafe(self._send_for_thread(sql), self.loop).result()
+                sent = self._send_from_thread(sql)
             if sent is not None:
                 result, savepoint = sent
                 if savepoint is not None:
@@ -142,7 +146,18 @@ class GuardedConnection(PoolProxiedConnection):
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
-    async def _send_for_thread(self, sql: str) -> tuple[Result, Savepoint | None] | None:
+    def _send_from_thread(self, sql: str) -> _Sent | None:
+        """Block until the event loop has run `_send`. `asyncio.run_coroutine_threadsafe` does the same, but is slow."""
+        done: queue.SimpleQueue[asyncio.Task[_Sent | None]] = queue.SimpleQueue()
+        self.loop.call_soon_threadsafe(
+            lambda: self.loop.create_task(self._send_for_thread(sql)).add_done_callback(done.put)
+        )
+        try:
+            return done.get().result()
+        except asyncio.CancelledError:
+            raise futures.CancelledError from None  # an Exception, so that the thread's code cleans up as after others
+
+    async def _send_for_thread(self, sql: str) -> _Sent | None:
         task = asyncio.current_task()
         assert task is not None
         self._for_threads.add(task)
@@ -151,7 +166,7 @@ class GuardedConnection(PoolProxiedConnection):
         finally:
             self._for_threads.discard(task)
 
-    async def _send(self, sql: str) -> tuple[Result, Savepoint | None] | None:
+    async def _send(self, sql: str) -> _Sent | None:
         """Check and run one statement at a time. Return its result, and the savepoint that it has set, if any.
 
         Return None if the call has ended while the statement was waiting for the earlier ones.

@@ -3,12 +3,14 @@
 import asyncio
 import threading
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 from sqlalchemy import Connection, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from orbit.mysql.dsn import SSLMode, SSLOptions
 from receiver import Router, testing
 from receiver.handler import threads
 from receiver.handler.guard import NotAllowed
@@ -75,8 +77,10 @@ async def test_other_events_are_stored_while_it_blocks(receiver):
     assert (await slow).applied
 
 
+@pytest.mark.parametrize("tls", [SSLMode.DISABLED, pytest.param(SSLMode.REQUIRED, marks=pytest.mark.long)])
 @pytest.mark.parametrize("where", ["in Python", "in MySQL"])
-async def test_when_its_time_is_over_its_connection_is_taken(receiver, lane, where):
+async def test_when_its_time_is_over_its_connection_is_taken(receiver, where, tls):
+    lane = receiver.lane(replace(receiver.dsns.admin, ssl=SSLOptions(mode=tls)))
     begun, go, refusals, mistakes = threading.Event(), threading.Event(), [], Mistakes()
     sleeping = "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND state = 'User sleep'"
 
@@ -103,6 +107,26 @@ async def test_when_its_time_is_over_its_connection_is_taken(receiver, lane, whe
     await until(lambda: refusals)
     await apply(lane, lambda tx, _: tx.execute(add("early")))  # the row is not locked
     assert (await notes(receiver), mistakes.count) == ({"early"}, 0)
+
+
+async def test_a_thread_does_not_hang_if_its_statement_is_cancelled_before_it_begins(receiver, lane):
+    loop, cancelled = asyncio.get_running_loop(), []
+
+    def cancel_next_task(loop, coroutine, **options):
+        """Act like `asyncio.run`, which cancels all tasks at its end."""
+        loop.set_task_factory(None)
+        task = asyncio.Task(coroutine, **options)
+        cancelled.append(task.cancel())
+        return task
+
+    def handler(tx, _):
+        tx.execute(add("first"))
+        loop.call_soon_threadsafe(loop.set_task_factory, cancel_next_task)
+        tx.execute(add("second"))
+
+    with pytest.raises(HandlerFailed, match="CancelledError"):
+        await apply(lane, handler)
+    assert (cancelled, await receiver.inbox(), await notes(receiver)) == ([True], [], set())
 
 
 async def test_threads_that_never_return_have_a_bound(lane, monkeypatch):
