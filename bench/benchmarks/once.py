@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 APP: Final = "bench.peers.celery_once:app"
 SENDER: Final = "once_producer"
 RATE: Final = 20
-STEADY_TASKS: Final = 140
-BACKLOG_TASKS: Final = 500
+STEADY_TASKS: Final = 120
+BACKLOG_TASKS: Final = 400
 STEPS: Final = 2_000
 WARM_UP_TASKS: Final = 100
 PAUSE_S: Final = 0.5
