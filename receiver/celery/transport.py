@@ -52,9 +52,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             raise NotOffered("the outbox only takes messages of a Celery app with this broker_transport")
         if exchange == celery.conf.event_exchange:
             # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
-            warnings.warn(
-                "the outbox drops Celery's events; use the dashboard and metrics", RuntimeWarning, stacklevel=1
-            )
+            advice = "switch off task_send_sent_event, and use the dashboard and metrics"
+            warnings.warn(f"the outbox drops Celery's events; {advice}", RuntimeWarning, stacklevel=1)
         elif is_broadcast and exchange.endswith(_MAILBOX):
             from receiver.celery.control import client  # most senders never need it
 

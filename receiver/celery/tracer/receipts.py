@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from celery.app.trace import TraceInfo
+from celery.exceptions import TaskPredicate
 
 from orbit.sdk.runner.current import ATTEMPT
 from orbit.sdk.runner.ending import call_to_end
@@ -40,6 +41,8 @@ class CeleryRun(runs.Run):
         self.celery_id = id_label_of(message)
         self.scope = f"celery {message['headers'].get(steps.NESTING) or 0}"  # stored receipts depend on this text
         self.has_called = False
+        self.error: Exception | None = None
+        """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
 
     def admit_call(self, used_by: str = "once") -> None:
         """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
@@ -102,7 +105,12 @@ def let_attempt_decide(tracer: Callable[..., object]) -> None:
 
 def _call_in_attempt(call: Callable[[], object]) -> object:
     attempt = ATTEMPT.get()
-    value = call_to_end(attempt, call)
+    try:
+        value = call_to_end(attempt, call)
+    except Exception as error:
+        if (run := _current()) is not None and not isinstance(error, TaskPredicate):
+            run.error = error
+        raise
     if attempt is not None:
         attempt.transactions.reopen()
     return value
@@ -113,6 +121,11 @@ def note_failure() -> None:
     if (run := _current()) is not None:
         _FAILED.set(run)
         run.attempt.transactions.abort()
+
+
+def error_of_function() -> Exception | None:
+    """Return the exception with which the running task's own function has failed, if it has."""
+    return None if (run := _current()) is None else run.error
 
 
 def is_used() -> bool:

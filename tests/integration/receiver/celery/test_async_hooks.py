@@ -1,6 +1,7 @@
 """Hooks of Celery's tasks that are `async def`."""
 
 import asyncio
+import json
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -70,6 +71,20 @@ async def test_one_that_raises_has_the_effect_of_a_plain_one(site, name):
     observed = await observe(is_async=True)
     assert name in observed[0]
     assert observed == await observe(is_async=False)
+
+
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+@pytest.mark.parametrize("backend", ["receiver.celery:Backend", "cache+memory://", None])
+async def test_a_task_that_has_failed_keeps_its_cause_if_its_hook_raises_too(site, backend):
+    def fails():
+        site.calls.append("task")
+        raise KeyError
+
+    site.app.conf.result_backend = backend
+    base = base_class([], is_async=False, raises_in="on_failure")
+    await site.ended(site.task(fails, base=base, acks_late=True).s())
+    (event,) = site.events
+    assert (site.calls, event.state, json.loads(event.result)["exception"]) == (["task"], "FAILED", "KeyError")
 
 
 @pytest.mark.long
