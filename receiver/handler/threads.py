@@ -36,23 +36,6 @@ MOST: Final = 512
 _places: Final = threading.BoundedSemaphore(MOST)
 
 
-class _Thread(threading.Thread):
-    """A thread whose `start` returns at once, so its `ident` can still be None afterwards.
-
-    Python's own `start` would block the event loop in each call, until the system has scheduled the new thread. It has
-    no option for this. If a later Python does not wait on `_started`, the only loss is speed.
-    """
-
-    def __init__(self, target: Callable[[], object]) -> None:
-        super().__init__(target=target, name=NAME, daemon=True)
-        self._started = _NeverBlocks()
-
-
-class _NeverBlocks(threading.Event):
-    def wait(self, timeout: float | None = None) -> bool:
-        return self.is_set()
-
-
 class HandlerThread(Executor):
     """Runs jobs in order. The thread starts with a job, and ends with the last one unless it is `kept`."""
 
@@ -123,7 +106,7 @@ class HandlerThread(Executor):
             if self._thread is not None:
                 self._wake.put(None)
                 return
-            thread = self._thread = _Thread(self._work)
+            thread = self._thread = threading.Thread(target=self._work, name=NAME, daemon=True)
         try:
             thread.start()  # outside of the lock, for which the new thread would first have to wait
         except RuntimeError as error:  # the system allows no more threads
