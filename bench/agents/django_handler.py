@@ -63,9 +63,8 @@ class Handling:
         self._events: list[Event] = []
         self._way = ""
 
-    async def prepare(self, count: int, way: str, views: bool = True) -> dict[str, Any]:
+    async def prepare(self, count: int, way: str) -> dict[str, Any]:
         """Prepare the next command."""
-        assert views
         self._events, self._way = make_events(WARM_UP + count, 0, 200), way
         await Order.objects.abulk_create(Order(task_id=event.task_id) for event in self._events)
         return {}

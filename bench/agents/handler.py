@@ -6,8 +6,8 @@ import asyncio
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from sqlalchemy import CHAR, URL, String, bindparam, func, insert, select, text, update
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy import CHAR, URL, String, func, insert, select, text
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from bench.agents.inbox import LANES, NAME, arguments, make_events, queued
@@ -43,9 +43,6 @@ class Order(Base):
 
 SQL: Final = "UPDATE orders SET state = :ended, results = results + 1 WHERE task_id = :task"
 TEXT: Final = text(SQL)
-UPDATE: Final = (
-    update(Order).where(Order.task_id == bindparam("task")).values(state=bindparam("ended"), results=Order.results + 1)
-)
 
 
 class Handling:
@@ -56,12 +53,11 @@ class Handling:
         url = URL.create("mysql+aiomysql", dsn.user, dsn.password, *dsn.hosts[0], dsn.database)
         self._engine = create_async_engine(url, pool_size=LANES, isolation_level="READ COMMITTED")
         self._events: list[Event] = []
-        self._way = ""
-        self._views = True
 
-    async def prepare(self, count: int, way: str, views: bool = True) -> dict[str, Any]:
-        """Prepare the next command. `way` is text, Core or ORM. Without `views`, `plain` keeps no views."""
-        self._events, self._way, self._views = make_events(WARM_UP + count, 0, 200), way, views
+    async def prepare(self, count: int, way: str) -> dict[str, Any]:
+        """Prepare the next command. The only `way` is text."""
+        assert way == "text"
+        self._events = make_events(WARM_UP + count, 0, 200)
         async with self._engine.begin() as connection:
             await connection.run_sync(Base.metadata.create_all)
             await connection.execute(insert(Order), [{"task_id": event.task_id} for event in self._events])
@@ -71,12 +67,7 @@ class Handling:
         """Use one InboxQueue with a handler and this number of callers."""
 
         async def on_result(transaction: Transaction, event: Event) -> None:
-            if self._way == "text":
-                await transaction.execute(SQL, _values(event))
-            elif self._way == "Core":
-                await transaction.connection.execute(UPDATE, _values(event))
-            else:
-                await transaction.session.execute(UPDATE, _values(event))
+            await transaction.execute(SQL, _values(event))
 
         async with queued(self._dsn, Handler(on_result)) as (queue, apply):
             took = await self._measure(apply, concurrency)
@@ -89,13 +80,8 @@ class Handling:
             record = record_of(event, consumer_name=NAME, queue_id=QUEUE)
             async with self._engine.begin() as connection:
                 await connection.exec_driver_sql(INSERT_INBOX.text, tuple(arguments(INSERT_INBOX, record.inbox)))
-                if self._views:
-                    await connection.exec_driver_sql(ADVANCE_VIEW.text, tuple(arguments(ADVANCE_VIEW, record.view)))
-                if self._way == "ORM":
-                    async with AsyncSession(connection) as session:
-                        await session.execute(UPDATE, _values(event))
-                else:
-                    await connection.execute(TEXT if self._way == "text" else UPDATE, _values(event))
+                await connection.exec_driver_sql(ADVANCE_VIEW.text, tuple(arguments(ADVANCE_VIEW, record.view)))
+                await connection.execute(TEXT, _values(event))
 
         return await self._measure(one, concurrency)
 
