@@ -34,5 +34,6 @@ async def test_tasks_and_hooks_share_one_loop(site, pool, with_sentry):
         assert (await project.run(IN_WORKER)).split() == ["1"] * 6 + [str(bool(with_sentry))]
 
 
+@pytest.mark.long
 async def test_eager_calls_share_one_loop_too(site):
     assert (await project_of(site).run(EAGER)).split() == ["1"] * 3

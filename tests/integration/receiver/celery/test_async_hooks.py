@@ -13,6 +13,7 @@ from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - f
 
 # ruff: noqa: F811 - fixtures
 
+long = pytest.mark.long
 HOOKS = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
 
 
@@ -42,7 +43,7 @@ def retries_once(self, fails):
         raise KeyError
 
 
-@pytest.mark.parametrize("is_eager", [False, True])
+@pytest.mark.parametrize("is_eager", [False, pytest.param(True, marks=long)])
 async def test_each_hook_is_awaited_on_the_loop_of_the_tasks(site, is_eager):
     loops = set()
 
@@ -58,7 +59,7 @@ async def test_each_hook_is_awaited_on_the_loop_of_the_tasks(site, is_eager):
     assert len(loops) == 1
 
 
-@pytest.mark.long
+@long
 @pytest.mark.filterwarnings("ignore:Exception raised outside body")
 @pytest.mark.parametrize("name", HOOKS)
 async def test_one_that_raises_has_the_effect_of_a_plain_one(site, name):
@@ -74,7 +75,9 @@ async def test_one_that_raises_has_the_effect_of_a_plain_one(site, name):
 
 
 @pytest.mark.filterwarnings("ignore:Exception raised outside body")
-@pytest.mark.parametrize("backend", ["receiver.celery:Backend", "cache+memory://", None])
+@pytest.mark.parametrize(
+    "backend", ["cache+memory://", pytest.param("receiver.celery:Backend", marks=long), pytest.param(None, marks=long)]
+)
 async def test_a_task_that_has_failed_keeps_its_cause_if_its_hook_raises_too(site, backend):
     def fails():
         site.calls.append("task")
@@ -87,12 +90,13 @@ async def test_a_task_that_has_failed_keeps_its_cause_if_its_hook_raises_too(sit
     assert (site.calls, event.state, json.loads(event.result)["exception"]) == (["task"], "FAILED", "KeyError")
 
 
-@pytest.mark.long
+@long
 async def test_those_of_an_exactly_once_body_are_awaited(site):
     await site.ended(site.task(lambda: site.calls.append("body"), exactly_once=True, base=base_class(site.calls)).s())
     assert site.calls == ["before_start", "body", "on_success", "after_return"]
 
 
+@long
 async def test_the_application_still_gets_the_coroutine_and_can_mock_the_hook(site):
     class Base(base_class(site.calls)):
         async def on_success(self, *arguments):

@@ -39,7 +39,9 @@ def installed(name, source, **names):
     return names
 
 
-@pytest.mark.parametrize("form", ["function", "retried", "map", "class"])
+@pytest.mark.parametrize(
+    "form", ["function", *(pytest.param(form, marks=pytest.mark.long) for form in ("retried", "map", "class"))]
+)
 async def test_it_is_the_tasks_own(site, form):
     library = installed("library/base.py", LIBRARY, __name__="library.base")
     tasks = installed("shop/tasks.py", TASKS, __name__="shop.tasks", Template=library["Template"])
