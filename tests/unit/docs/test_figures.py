@@ -24,10 +24,10 @@ class Source(NamedTuple):
 
 
 ROWS = [
-    Source("steady", "beside Celery on Redis at 20/s", "p50 ms to start", "Redis"),
-    Source("steady", "beside django-tasks-db at 20/s", "CPU ms", "django-tasks-db"),
-    Source("application", "beside Celery on Redis", "tasks/s", "Redis"),
-    Source("handler", "text", "events/s", "SQLAlchemy"),
+    Source("django_handler", "ORM", "events/s", "Django"),
+    Source("first_time", "beside get_or_create", "messages/s", "get_or_create"),
+    Source("once", "beside DBOS at 20/s", "CPU ms", "DBOS"),
+    Source("steady", "beside Celery on Redis at 2/s", "CPU ms", "Redis"),
 ]
 """In the order of the table."""
 
