@@ -14,7 +14,7 @@ import pytest
 from pymysql.constants import COMMAND
 from pymysql.err import OperationalError
 
-from orbit.sandbox.mysql.server import read_version
+from orbit.sandbox.mysql.versions import parse_version
 from tests.support.database.proxied import DEADLINE_S, Table, query
 from toxiproxy import DropCommitOk, MySQLProxy, Point, UnrecognisedTraffic
 
@@ -83,8 +83,8 @@ async def begin(client: aiomysql.Connection, number: int) -> None:
 
 
 @pytest.mark.parametrize("text", RECOGNISED)
-async def test_a_form_of_commit_is_recognised_and_its_ok_can_be_dropped(table: Table, text: str) -> None:
-    if text == "/*!080000 COMMIT */" and read_version(table.dsn).number < (8, 0, 34):
+async def test_a_form_of_commit_is_recognised_and_its_ok_can_be_dropped(table: Table, text: str, mysql) -> None:
+    if text == "/*!080000 COMMIT */" and parse_version(mysql.version).number < (8, 0, 34):
         pytest.skip("this server only reads five digits as a comment's version")
     kept, dropped = table.fresh(), table.fresh()
     async with MySQLProxy(table.host, table.port) as proxy:
