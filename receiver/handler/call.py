@@ -67,6 +67,10 @@ A function moves only once, but a handler that builds a new router in each call 
 """
 
 _NOT_THEIRS: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
+_NEEDS_APP: Final = (
+    'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
+    " that app, the ORM's writes can be applied twice"
+)
 
 _log: Final = get_logger(__name__)
 
@@ -76,7 +80,9 @@ def load_handler(name: str) -> OnResult:
     try:
         found = as_handler(load_named(name))
     except NotFound as error:
-        raise SettingsError(VARIABLE, str(error)) from None
+        # The obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
+        needs_app = type(error.error).__name__ == "AppRegistryNotReady"
+        raise SettingsError(VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
     if problem := unsuitable(found):
         raise SettingsError(VARIABLE, problem)
     if isinstance(found, Router):
