@@ -95,8 +95,8 @@ class Execution(Run):
             with following(), self._passing_on(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
-        # A hook or an errback that raises after a failure has changed nothing about the task's work.
-        own_error = receipts.error_of_function() if info.state == states.FAILURE else None
+        # A hook that raises after a failure has changed nothing about the task's work, unless it has sent a retry.
+        own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
         if own_error is not None and value.internal and (not self._stores or self._has_outcome()):
             raise self._end_after(states.FAILURE, own_error)
         if info.state == states.FAILURE and value.internal and collecting.after_end() is None:

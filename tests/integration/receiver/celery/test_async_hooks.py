@@ -132,3 +132,21 @@ async def test_a_hook_cannot_take_the_receipt_of_a_task_that_has_failed(site):
     await site.ended(site.task(lambda: 1 / 0, base=Base).s())
     (refusal,) = site.calls
     assert "hook" in refusal
+
+
+@long
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+async def test_a_task_that_its_hook_retries_is_no_failure_for_a_person_to_retry(site):
+    class Base(Task):
+        def on_failure(self, *_):
+            if not site.calls:
+                site.calls.append("retried")
+                self.retry(countdown=0)
+
+    def fails_once(self):
+        if not self.request.retries:
+            raise KeyError
+
+    site.app.conf.result_backend = None
+    await site.ended(site.task(fails_once, bind=True, base=Base).s())
+    assert [event.state for event in site.events] == ["CANCELLED", "SUCCEEDED"]
