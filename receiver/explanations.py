@@ -11,7 +11,7 @@ from orbit.runtime import advice
 from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, TransportError
 from orbit.terminal.lines import printable
 from receiver.config.names import URL_SETTING, dsns_from_celery
-from receiver.django.installed import alias, is_running
+from receiver.django.installed import database_alias, is_django_app_ready
 from receiver.settings import DSN_VARIABLE
 
 _HINTS: Final[dict[str, str]] = {
@@ -21,14 +21,14 @@ _HINTS: Final[dict[str, str]] = {
 }
 
 
-def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
+def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
     """Return an error's message for a person: whether the database or Orbit has failed, and which setting to check.
 
     `variable` names the environment variable with the DSN that was used.
     """
     if isinstance(error, DatabaseError):
-        if variable == DSN_VARIABLE and is_running():  # a Django project usually does not set the variable
-            variable = f"DATABASES[{alias()!r}]"
+        if variable == DSN_VARIABLE and is_django_app_ready():  # a Django project usually does not set the variable
+            variable = f"DATABASES[{database_alias()!r}]"
         elif variable == DSN_VARIABLE and os.environ.get(variable) in dsns_from_celery:
             variable = URL_SETTING
         if error.errno == NO_SUCH_TABLE:

@@ -18,7 +18,7 @@ from receiver.commands.errors import log_end, reason
 from receiver.commands.ignored import warn_of_ignored
 from receiver.consume.run import consume, locate
 from receiver.django.config import from_running_django
-from receiver.settings import WRONG, from_arguments, warn_of_exposure
+from receiver.settings import SETTINGS_ERRORS, from_arguments, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -52,7 +52,7 @@ class Receiver:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
             variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
-        except WRONG as error:
+        except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
         self._settings = from_arguments(
             variables,
@@ -102,7 +102,7 @@ class Receiver:
             raise RuntimeError("this receiver is already running; create one for each subscription")
         separate_loops()
         enable_loggers()
-        warn_of_exposure(self._settings.dsn)
+        warn_of_weak_tls(self._settings.dsn)
         warn_of_ignored(self._settings.handler)
         self._shutdown, self._monitor, self._unseen = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 URL_VARIABLE: Final = "ORBIT_URL"
-OF_SEPARATE: Final = (
+SEPARATE_ORBIT_VARIABLES: Final = (
     *(URL_VARIABLE, "ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE", "ORBIT_QUEUE_ID"),
     *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
 )
@@ -56,17 +56,17 @@ EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 """No setting of a user: `receiver.embedded.access` adds it to the variables that lead to this process's own node."""
 
 DEFAULT_NAME: Final = names.DEFAULT_NAME
-UNNAMED: Final = "the start of your Receiver"
+UNNAMED_HANDLER: Final = "the start of your Receiver"
 
-TRANSACTIONS: Final = 4
+MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
 EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
 """The default limit with an embedded node. With fewer than nine of its own, the relay could not wait for commits."""
-FEWEST_CONNECTIONS: Final = 2
+MIN_CONNECTIONS: Final = 2
 """A receiver needs one to write and one to read, and so does a node."""
-_CONNECTIONS: Final = range(FEWEST_CONNECTIONS, 1001)
+_CONNECTIONS: Final = range(MIN_CONNECTIONS, 1001)
 
-WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
+SETTINGS_ERRORS: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions for wrong settings. The command has not done anything yet."""
 
 _log: Final = get_logger(__name__)
@@ -101,7 +101,7 @@ class ConsumeSettings(Settings):
     auto_replay: bool | None = None
     chosen_retention: Retention | Literal["off"] | None = None
     chosen_message_retention: timedelta | Literal["off"] | None = None
-    calls_at_once: int | None = None
+    max_concurrent_calls: int | None = None
     """The concurrency of an app with `exactly_once` bodies, which must hold for these too."""
     slots: int = 0
     """How many tasks this process runs at once. Each may open a connection."""
@@ -114,7 +114,7 @@ class ConsumeSettings(Settings):
     @property
     def node_connections(self) -> int:
         """The most connections of this process's node."""
-        return share_of_node(self.max_connections) if self.embedded else 0
+        return count_node_connections(self.max_connections) if self.embedded else 0
 
     @property
     def transactions(self) -> int:
@@ -122,10 +122,10 @@ class ConsumeSettings(Settings):
 
         Each also needs a connection for reading. With fewer, readers and writers would keep closing each other's.
         """
-        return min(TRANSACTIONS, self.allowance.most // 2)
+        return min(MAX_TRANSACTIONS, self.allowance.most // 2)
 
     @property
-    def for_store(self) -> dict[str, Any]:
+    def store_arguments(self) -> dict[str, Any]:
         """The arguments of every Store. Each gets the handler, because any of them may commit an event."""
         # Unlike the receiver's name, its subscription outlasts a rename and the loss of the database.
         handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
@@ -146,7 +146,7 @@ class ConsumeSettings(Settings):
         return None if self.chosen_message_retention == "off" else self.chosen_message_retention
 
     @property
-    def repairs(self) -> bool:
+    def replays_automatically(self) -> bool:
         """Whether the receiver replays lost events by itself.
 
         With a handler, the default is no: the handler's tables may still have the rows, which a replay would double.
@@ -164,7 +164,7 @@ def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
 def check_orbit_is_named(variables: Mapping[str, str]) -> None:
     """Raise SettingsError with the missing step if a command has found neither an embedded nor a separate Orbit."""
     environment = Environment(variables)
-    if not any(map(environment.optional, OF_SEPARATE)):
+    if not any(map(environment.optional, SEPARATE_ORBIT_VARIABLES)):
         load_dsn(variables)
         raise SettingsError(
             URL_VARIABLE,
@@ -172,7 +172,7 @@ def check_orbit_is_named(variables: Mapping[str, str]) -> None:
         )
 
 
-def load(variables: Mapping[str, str]) -> Settings:
+def load_settings(variables: Mapping[str, str]) -> Settings:
     """Read the settings of `demo`."""
     check_orbit_is_named(variables)
     return Settings(
@@ -184,9 +184,9 @@ def load(variables: Mapping[str, str]) -> Settings:
     )
 
 
-def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
+def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
     """Read the settings of `consume`."""
-    settings = load(variables)
+    settings = load_settings(variables)
     wants_details(variables)
     return ConsumeSettings(
         dsn=settings.dsn,
@@ -272,7 +272,7 @@ def _check_type(argument: str, value: object, kind: type) -> None:
         raise InvalidConfiguration(f"{argument}: must be a {kind.__name__}, not a {type(value).__name__}")
 
 
-def wrong(variables: Mapping[str, str]) -> dict[str, str]:
+def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the messages of all settings of `consume` that are wrong, each with what to do about it."""
     readers = {
         load_dsn: "set it to mysql://user:password@host:port/database",
@@ -285,7 +285,7 @@ def wrong(variables: Mapping[str, str]) -> dict[str, str]:
     for read in (*readers, *others, _message_retention):
         try:
             read(variables)
-        except WRONG as error:
+        except SETTINGS_ERRORS as error:
             found[str(error)] = readers.get(read, "correct it; docs/reference/receiver.md lists all variables")
     return found
 
@@ -305,7 +305,7 @@ def check_options(variables: Mapping[str, str]) -> None:
         read(variables)
 
 
-def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
+def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     """Return a warning if the connection to the database is not protected by verified TLS, or None. No I/O.
 
     `variable` is where the DSN comes from.
@@ -323,9 +323,9 @@ def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     return None
 
 
-def warn_of_exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
+def warn_of_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
     """Log a warning if the connection to the database is not protected. `variable` is where the DSN comes from."""
-    reason = exposure(dsn, variable)
+    reason = describe_weak_tls(dsn, variable)
     if reason is not None:
         _log.warning("database connection exposed", reason=reason)
 
@@ -350,7 +350,7 @@ def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
     names = (
         name for name in (Environment(variables).optional(VARIABLE), own) if name and is_handler_named(handler, name)
     )
-    return "" if handler is None else next(names, UNNAMED)
+    return "" if handler is None else next(names, UNNAMED_HANDLER)
 
 
 def _auto_replay(variables: Mapping[str, str]) -> bool | None:
@@ -390,18 +390,18 @@ def load_max_connections(variables: Mapping[str, str]) -> int | None:
     return _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
 
 
-def share_of_node(most: int | None) -> int:
+def count_node_connections(most: int | None) -> int:
     """Return how many of a worker's connections its embedded node gets. No I/O.
 
     The receiver gets the larger half, because the application's code runs in its transactions.
     """
-    return max(FEWEST_CONNECTIONS, min(NODE_CONNECTIONS, ((most or EMBEDDED_CONNECTIONS) - 1) // 2))
+    return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((most or EMBEDDED_CONNECTIONS) - 1) // 2))
 
 
 def _allowance(most: int | None, *, embedded: bool) -> Allowance:
     if not embedded:
         return Allowance(most)
-    return Allowance(max(FEWEST_CONNECTIONS, (most or EMBEDDED_CONNECTIONS) - share_of_node(most)))
+    return Allowance(max(MIN_CONNECTIONS, (most or EMBEDDED_CONNECTIONS) - count_node_connections(most)))
 
 
 def _at_most(connections: object, source: str) -> int:

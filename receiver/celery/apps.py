@@ -12,7 +12,7 @@ from celery.app.utils import find_app
 
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.named import not_imported
-from receiver.django.installed import is_configured
+from receiver.django.installed import is_django_app_configured
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
@@ -92,7 +92,7 @@ def app_of(celery: Any) -> App:
 
 def _new_app() -> App:
     """A process that only sends tasks needs no App, and one without Django cannot import the project's."""
-    if is_configured():
+    if is_django_app_configured():
         from receiver.django.project import app
 
         return app

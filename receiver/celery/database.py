@@ -17,7 +17,7 @@ from celery._state import _get_active_apps
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING, dsns_from_celery
-from receiver.django.installed import is_configured
+from receiver.django.installed import is_django_app_configured
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -28,7 +28,7 @@ def dsn_in(celery: Any) -> str | None:
     url = celery.conf.get(URL_SETTING) or celery.conf.get(PREFIXED_URL_SETTING)
     if isinstance(url, str):
         url = url.strip()  # one from a file of secrets often ends in a line break
-    if not url or is_configured():
+    if not url or is_django_app_configured():
         return None
     return _translate(url) if url.__hash__ else _translate.__wrapped__(url)
 

@@ -10,7 +10,7 @@ from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from receiver.commands.run import connected, say, with_settings
 from receiver.consume.run import find_subscription
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.binding import OLDER_NODE, rebind
 from receiver.setup.startup import check_at_start
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def bind(settings: ConsumeSettings) -> None:
     """Bind the subscription, and say what has changed."""
     configure_logging("WARNING")

@@ -14,7 +14,7 @@ from receiver.commands.run import FAILURE, fail, read_settings, run
 from receiver.commands.serving import page_of
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, locate
-from receiver.settings import load_consume, warn_of_exposure
+from receiver.settings import load_consume_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
@@ -29,7 +29,7 @@ def consume_command(http: Address | None, page: Address | None, *, wait: bool) -
     serve_page = page_of(page)
     if wait:
         wait_for_services(http)
-    settings = read_settings(load_consume)
+    settings = read_settings(load_consume_settings)
     warn_of_ignored(settings.handler)
     run_consume(settings, http=http, page=serve_page)
 
@@ -37,7 +37,7 @@ def consume_command(http: Address | None, page: Address | None, *, wait: bool) -
 def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page: ServePage | None = None) -> None:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
     collect_less_often()
-    warn_of_exposure(settings.dsn)
+    warn_of_weak_tls(settings.dsn)
 
     async def find() -> None:
         nonlocal settings

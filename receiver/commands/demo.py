@@ -8,7 +8,7 @@ from orbit.runtime.output import write_lines
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from receiver.commands.run import INTERRUPTED, USAGE, fail, read_settings, run, say
 from receiver.consume.demo import demo
-from receiver.settings import load, warn_of_exposure
+from receiver.settings import load_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from receiver.settings import Settings
@@ -19,7 +19,7 @@ STOP_S: Final = 5.0
 
 def demo_command() -> None:
     """Run the demo with the settings of the environment."""
-    settings = read_settings(load)
+    settings = read_settings(load_settings)
     if settings.embedded:
         fail("the demo needs a queue that nobody else uses, and an embedded Orbit only has one", USAGE)
     run_demo(settings)
@@ -27,7 +27,7 @@ def demo_command() -> None:
 
 def run_demo(settings: Settings) -> None:
     """Run the demo. Print its two lines after everything in them was checked."""
-    warn_of_exposure(settings.dsn)
+    warn_of_weak_tls(settings.dsn)
 
     async def show_lines(shutdown: Shutdown) -> None:
         write_lines(*await demo(settings, shutdown.drain))

@@ -16,13 +16,13 @@ from receiver.records.joins.states import State
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S
 from receiver.restore.gone import Gone
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def dismiss(settings: ConsumeSettings) -> None:
     """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
     configure_logging("WARNING")

@@ -20,17 +20,17 @@ from orbit.terminal.lines import line, members
 from receiver.commands.diagnosis.check import Check, State, check_ignored_settings
 from receiver.commands.diagnosis.database import diagnose_database
 from receiver.commands.diagnosis.first_time import diagnose_first_time
-from receiver.commands.errors import expected, sentence
-from receiver.commands.ignored import doubt_about_retention
+from receiver.commands.errors import expected, explain_error
+from receiver.commands.ignored import describe_ambiguous_retention
 from receiver.commands.orbit import orbit_variables
 from receiver.commands.run import FAILURE, add_handler_of_django, connected, run
 from receiver.commands.status import survey
 from receiver.commands.without_orbit import database_has_orbit, settings_have_orbit
 from receiver.consume.run import find_subscription
-from receiver.django.installed import is_embedded
+from receiver.django.installed import has_embedded_app
 from receiver.embedded.child import EmbeddedFailed
 from receiver.repair.prune.needs import lacks
-from receiver.settings import WRONG, load_consume, load_dsn, wrong
+from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.setup import advice
 from receiver.setup.subscribe import located
 
@@ -53,10 +53,10 @@ def _has_orbit(*, as_json: bool) -> bool:
     """Ends the process if only the database could tell, and it cannot be asked."""
     try:
         return settings_have_orbit() or database_has_orbit()
-    except WRONG as error:
-        problem = Check(State.FAILED, "settings", str(error), wrong(os.environ).get(str(error), UNSET))
+    except SETTINGS_ERRORS as error:
+        problem = Check(State.FAILED, "settings", str(error), find_wrong_settings(os.environ).get(str(error), UNSET))
     except DatabaseError as error:
-        problem = Check(State.FAILED, "server and tables", sentence(error))
+        problem = Check(State.FAILED, "server and tables", explain_error(error))
     _print(problem, as_json=as_json)
     raise SystemExit(FAILURE)
 
@@ -67,10 +67,10 @@ def _with_orbit(*, as_json: bool) -> Mapping[str, str]:
     try:
         return orbit_variables()
     except (EmbeddedFailed, DatabaseError) as error:
-        _print(Check(State.FAILED, "embedded Orbit", sentence(error)), as_json=as_json)
+        _print(Check(State.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
         raise SystemExit(FAILURE) from None
-    except WRONG as error:
-        if is_embedded():
+    except SETTINGS_ERRORS as error:
+        if has_embedded_app():
             _print(Check(State.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(FAILURE) from None
         return os.environ  # `diagnose` names this setting together with all others
@@ -93,10 +93,10 @@ def _print(check: Check, *, as_json: bool) -> None:
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check. Checks that need a setting that is wrong are left out."""
     with importing_application():
-        problems = wrong(variables)
+        problems = find_wrong_settings(variables)
     for problem, todo in problems.items():
         yield Check(State.FAILED, "settings", problem, todo)
-    settings = None if problems else load_consume(variables)
+    settings = None if problems else load_consume_settings(variables)
     subscribed = False
     for check in check_ignored_settings(settings):
         yield check
@@ -106,7 +106,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         yield subscription
     try:
         dsn = load_dsn(variables)
-    except WRONG:
+    except SETTINGS_ERRORS:
         return
     starts = subscribed
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
@@ -132,7 +132,7 @@ async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Che
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
     except expected() as error:
-        return settings, Check(State.FAILED, "subscription", sentence(error), advice.for_subscription(error))
+        return settings, Check(State.FAILED, "subscription", explain_error(error), advice.for_subscription(error))
     return settings, Check(State.OK, "subscription")
 
 
@@ -143,8 +143,8 @@ async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) ->
         async with connected(settings, "receiver-doctor") as (client, lane):
             found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
     except expected() as error:
-        return [Check(State.FAILED, "retention", sentence(error))]
-    if not found and (doubt := doubt_about_retention(variables, settings.retention)):
+        return [Check(State.FAILED, "retention", explain_error(error))]
+    if not found and (doubt := describe_ambiguous_retention(variables, settings.retention)):
         return [Check(State.WARNING, "retention", doubt)]
     finished, failed = map(in_words, settings.retention)
     return found or [Check(State.OK, "retention", f"`receiver work` keeps tasks for {finished}, if failed {failed}")]

@@ -13,7 +13,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk import OrbitError
 from receiver.app.extension import StartRefused
 from receiver.embedded.child import EmbeddedFailed
-from receiver.explanations import sentence as sentence  # noqa: PLC0414 - exported
+from receiver.explanations import explain_error as explain_error  # noqa: PLC0414 - exported
 from receiver.records.migrate import MigrationRefused
 from receiver.records.queries import TooLarge
 from receiver.repair import RepairRefused
@@ -52,7 +52,7 @@ def expected() -> tuple[type[Exception], ...]:
 
 def reason(error: BaseException) -> str:
     """Return why a receiver has ended. The text of an unexpected error is left out, because it can contain secrets."""
-    return sentence(error) if isinstance(error, expected()) else f"unexpected {type(error).__name__}"
+    return explain_error(error) if isinstance(error, expected()) else f"unexpected {type(error).__name__}"
 
 
 def log_end(error: Exception, subscription_id: str) -> None:

@@ -10,7 +10,7 @@ from orbit.runtime.settings import Environment
 from orbit.terminal.durations import doubt_about, spelled_out
 from receiver.app.misspelt import find_ignored
 from receiver.config.retention import RETENTION_VARIABLE, times_in
-from receiver.django.installed import django_settings, is_running
+from receiver.django.installed import django_settings, is_django_app_ready
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -23,7 +23,7 @@ _log: Final = get_logger(__name__)
 
 def ignored_with(handler: object) -> list[Ignored]:
     """Return the ignored ones for this process, whose handler can be None."""
-    return find_ignored(os.environ, django_settings() if is_running() else None, handler)
+    return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
 
 
 def warn_of_ignored(handler: object) -> None:
@@ -32,7 +32,7 @@ def warn_of_ignored(handler: object) -> None:
         _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
 
 
-def doubt_about_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
+def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
     """Return what an ambiguous RECEIVER_RETENTION means and how to say so, or None. `retention` is in effect."""
     if retention is None:
         return None
@@ -43,7 +43,7 @@ def doubt_about_retention(variables: Mapping[str, str], retention: Retention | N
         forms = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
         return doubt and f"{RETENTION_VARIABLE}: {doubt}, so {effect}. {forms}"
     # In other settings of Django, None often means "for ever".
-    if is_running() and hasattr(django_settings(), RETENTION_VARIABLE):
+    if is_django_app_ready() and hasattr(django_settings(), RETENTION_VARIABLE):
         return (
             f"{RETENTION_VARIABLE}: None or an empty text means the default, so {effect}."
             ' To keep all tasks, set it to "off"; to keep the default, remove the setting'

@@ -11,7 +11,7 @@ from orbit.runtime.output import write_lines
 from receiver.commands.run import errors_end_the_command, read_settings, run, say
 from receiver.embedded import install
 from receiver.records.migrate import migrate
-from receiver.settings import DEFAULT_NAME, load, load_dsn, warn_of_exposure
+from receiver.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.setup.install import AlreadyInstalled, init
 from receiver.setup.subscribe import other_names, subscribe, window_advice
 
@@ -34,7 +34,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
         write_lines("embedded=false")
         say("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
     elif subscribing:
-        settings = read_settings(load)
+        settings = read_settings(load_settings)
         run(_create_tables(settings.dsn, again=True))
         _subscribe(settings)
     else:
@@ -46,7 +46,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
 def _embed(*, switch: bool) -> None:
     read_settings(install.refuse_url)
     dsn = read_settings(load_dsn)
-    warn_of_exposure(dsn)
+    warn_of_weak_tls(dsn)
     run(_create_or_migrate(dsn))
     with errors_end_the_command():
         install.install(os.environ, switch=switch)
@@ -63,7 +63,7 @@ async def _create_or_migrate(dsn: DSN) -> None:
 
 async def _create_tables(dsn: DSN, *, again: bool = False) -> None:
     """Create the tables and print the result. With `again`, tables that exist are no error."""
-    warn_of_exposure(dsn)
+    warn_of_weak_tls(dsn)
     try:
         foreign_keys = await init(dsn)
     except AlreadyInstalled:

@@ -9,13 +9,13 @@ from receiver.commands.run import FAILURE, errors_end_the_command, read_settings
 from receiver.embedded import install as embedded
 from receiver.records.migrate import STEPS
 from receiver.records.migrate import migrate as run_steps
-from receiver.settings import load_dsn, warn_of_exposure
+from receiver.settings import load_dsn, warn_of_weak_tls
 
 
 def migrate(*, check: bool) -> None:
     """Run the missing steps. With `check`, only name them."""
     dsn = read_settings(load_dsn)
-    warn_of_exposure(dsn)
+    warn_of_weak_tls(dsn)
     steps = run(run_steps(dsn, check=check))
     for step in steps:
         say(f"{'missing' if check else 'done'}: {step.effect}")

@@ -13,11 +13,11 @@ from orbit.runtime import advice
 from orbit.runtime.logs import configured_level, log_info_as_debug
 from orbit.runtime.process.lifetime import received
 from orbit.runtime.settings import SettingsError
-from receiver.django.installed import is_embedded as has_embedded_app
+from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import is_embedded, variables_for
 from receiver.embedded.child import GivenUp
 from receiver.embedded.node import Node
-from receiver.settings import load_max_connections, share_of_node
+from receiver.settings import count_node_connections, load_max_connections
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -65,6 +65,6 @@ def _start(context: click.Context) -> tuple[Node, str] | None:
 
 def _connections_of_node() -> int:
     try:
-        return share_of_node(load_max_connections(os.environ))
+        return count_node_connections(load_max_connections(os.environ))
     except SettingsError:
-        return share_of_node(None)  # the commands that use the setting report this, and `doctor` must go on
+        return count_node_connections(None)  # the commands that use the setting report this, and `doctor` must go on

@@ -21,7 +21,7 @@ from receiver.flows.reading import Flow, Flows
 from receiver.observe.find import with_progress
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
-from receiver.settings import load
+from receiver.settings import load_settings
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -38,7 +38,7 @@ _NO_CHORD: Final = (
 )
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open and the blocked rows, or all."""
     out = Printer(as_json, ("key", "state", "reason"))
@@ -53,7 +53,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                     out.members(members_of(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to_this_queue: bool) -> None:
     """Let refused rows wait again, and start the blocked tasks among `keys`."""
     _require_one(keys, everything=everything)
@@ -66,7 +66,7 @@ async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to
         await _decide(settings, lane, change, "retried", keys, decided=started)
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
     """Discard open rows, and the blocked ones among `keys`."""
     _require_one(keys, everything=everything)
@@ -78,7 +78,7 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
         await _decide(settings, lane, rows.discard, "discarded", keys, decided=discarded)
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def resubmit(settings: Settings) -> None:
     """Let submitted rows without a result wait again."""
     async with _opened(settings) as (_, rows):

@@ -36,12 +36,12 @@ from receiver.restore.gone import Gone
 from receiver.settings import (
     DSN_VARIABLE,
     PRUNE_DSN_VARIABLE,
-    WRONG,
+    SETTINGS_ERRORS,
     check_orbit_is_named,
-    load,
     load_dsn,
     load_prune_dsn,
-    warn_of_exposure,
+    load_settings,
+    warn_of_weak_tls,
 )
 from receiver.setup.startup import check_again
 
@@ -69,7 +69,7 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool, messages: 
 def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
     dsn = read_settings(load_prune_dsn)
     dsn, variable = (read_settings(load_dsn), DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
-    warn_of_exposure(dsn, variable)
+    warn_of_weak_tls(dsn, variable)
     count = run(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
     write_lines(f"{'would_remove' if dry_run else 'removed'}_messages={count}")
 
@@ -89,14 +89,14 @@ def _require_orbit() -> None:
     """End the process if there is no Orbit. Its user may only have forgotten --messages."""
     try:
         check_orbit_is_named(reach_embedded())
-    except WRONG as error:
+    except SETTINGS_ERRORS as error:
         fail(f"{error}. To remove the messages of first_time, which needs no Orbit, add --messages", USAGE)
 
 
 def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     """Prune the outbox and then the inbox."""
     _require_orbit()
-    settings = read_settings(load)
+    settings = read_settings(load_settings)
     dsn = read_settings(load_prune_dsn)
     if dsn is None and whole_tasks:
         fail(
@@ -104,7 +104,7 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
             USAGE,
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
-    warn_of_exposure(dsn, variable)
+    warn_of_weak_tls(dsn, variable)
     if not dry_run:  # first, because a join keeps the rows of its members, and a receipt those of its history
         run(_prune_receipts(dsn, settings, older_than), variable)
         run(_prune_flows(dsn, settings, older_than), variable)

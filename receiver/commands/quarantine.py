@@ -28,7 +28,7 @@ from orbit.sdk import (
 from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer
 from receiver.app.definition import App
-from receiver.commands.errors import sentence
+from receiver.commands.errors import explain_error
 from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
 from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
@@ -43,7 +43,7 @@ from receiver.records.body import Body, body_of
 from receiver.records.quarantine import State
 from receiver.repair import results
 from receiver.restore.deliveries import deliveries_in, frozen, tried_deliveries
-from receiver.settings import load, load_consume
+from receiver.settings import load_consume_settings, load_settings
 from receiver.setup.binding import check_binding
 from receiver.setup.names import names_of
 from receiver.setup.startup import check_again, check_at_start
@@ -65,7 +65,7 @@ HELD_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open rows, or all."""
     out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
@@ -77,7 +77,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                 out.members(_members(entry))
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
     """Print one row, with the members that differ from the stored event."""
     async with open_tables(settings) as (queries, rows):
@@ -99,7 +99,7 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
     Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def retry(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
 ) -> None:
@@ -108,7 +108,7 @@ async def retry(
     await _store(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
     """Store the chosen events with an ordinary task in the place of their bodies."""
     _either(delivery_ids, everything, "--all")
@@ -135,7 +135,7 @@ async def _store(
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
         names, rows = await names_of(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
-        store = Store(lane, **settings.for_store, earlier_names=lambda: names.others)
+        store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
         entries = [] if delivery_ids else reversed(await rows.entries())
         states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
         states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
@@ -158,7 +158,7 @@ async def _store(
         raise SystemExit(FAILURE)
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
     """Have Orbit send the failed deliveries that are not discarded."""
     async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
@@ -173,7 +173,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     write_lines(f"waiting={waiting} expired={granted}")
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
     """Discard the chosen events, first here and then in Orbit."""
     _either(delivery_ids, cause is not None, "--cause")
@@ -206,7 +206,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         fail("; ".join(problems), FAILURE)
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     """Print the expired deliveries, with what the quarantine knows of them."""
     first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
@@ -227,7 +227,7 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
             out.members(shown(members(one) | said, first=first))
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
     """Give expired deliveries more attempts."""
     _either(delivery_ids, everything, "--all")
@@ -283,7 +283,7 @@ async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: 
                 if not (delivery_ids := await results.discard_in_orbit(client, rows, delivery_ids)):
                     return None
     except OrbitError as error:
-        return f"Orbit has not discarded all deliveries: {sentence(error)}; {LATER}"
+        return f"Orbit has not discarded all deliveries: {explain_error(error)}; {LATER}"
     return f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {LATER}"
 
 

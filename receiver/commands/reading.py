@@ -17,7 +17,7 @@ from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable, word
-from receiver.commands.errors import sentence
+from receiver.commands.errors import explain_error
 from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import USAGE, fail, say
 from receiver.embedded.child import EmbeddedFailed
@@ -26,7 +26,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.records.queries import CALL_S, Queries
 from receiver.restore.deliveries import discarded_in_orbit
-from receiver.settings import WRONG, load_consume
+from receiver.settings import SETTINGS_ERRORS, load_consume_settings
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -71,11 +71,11 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     """
     try:
         variables = {name: value for name, value in (await find_orbit_variables()).items() if name != VARIABLE}
-        settings = await located(load_consume(variables))
+        settings = await located(load_consume_settings(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
-    except (OrbitError, EmbeddedFailed, *WRONG) as error:
-        say(f"{otherwise}: {sentence(error)}")
+    except (OrbitError, EmbeddedFailed, *SETTINGS_ERRORS) as error:
+        say(f"{otherwise}: {explain_error(error)}")
         return None
 
 

@@ -11,7 +11,7 @@ from receiver.commands.reading import task_to_repair
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
-from receiver.settings import load_dsn, warn_of_exposure
+from receiver.settings import load_dsn, warn_of_weak_tls
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 @with_settings(load_dsn)
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Rebuild the views of all scopes, and say what remains."""
-    warn_of_exposure(dsn)
+    warn_of_weak_tls(dsn)
     if task_id is not None:
         task_id = await task_to_repair(task_id)
     changes = left = 0

@@ -30,7 +30,7 @@ from receiver.observe import mistakes
 from receiver.restore.fence import Fence
 from receiver.restore.gone import Gone
 from receiver.restore.replay import Replayed, Selection, replaying
-from receiver.settings import UNNAMED, warn_of_exposure
+from receiver.settings import UNNAMED_HANDLER, warn_of_weak_tls
 from receiver.setup.admission import Admission
 from receiver.setup.binding import BindingRefused, bind, check_binding
 from receiver.setup.names import names_of
@@ -46,7 +46,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_located()
-    warn_of_exposure(settings.dsn)
+    warn_of_weak_tls(settings.dsn)
     collect_less_often()
     if task_id is not None:
         task_id = run(task_to_repair(task_id))
@@ -120,7 +120,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
 async def _check_database(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
 ) -> None:
-    probe = Probe(lane, **settings.for_store)
+    probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
     if subscription.binding is UNSET and (others := await probe.other_names()):
@@ -144,7 +144,7 @@ async def _warn_of_dangers(
         await mistakes.note_handler(lane, settings, ())
         return
     usual = await mistakes.usual_handler(lane, settings)
-    if usual and usual != UNNAMED and not is_handler_named(settings.handler, usual):
+    if usual and usual != UNNAMED_HANDLER and not is_handler_named(settings.handler, usual):
         _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
     earlier = (await names_of(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.

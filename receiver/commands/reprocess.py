@@ -27,7 +27,7 @@ from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import BUDGET_S, Position, Run
 from receiver.repair.verify.reading import Reader
-from receiver.settings import load, load_mistakes, warn_of_exposure
+from receiver.settings import load_mistakes, load_settings, warn_of_weak_tls
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ _NAME_LENGTH: Final = 48
 
 def reprocess(name: str, function: str) -> None:
     """Begin or continue the run `name`, and print the numbers."""
-    settings = read_settings(load)
+    settings = read_settings(load_settings)
     details = read_settings(wants_details)
     try:
         parse_name(name, "--run", max_length=_NAME_LENGTH)
@@ -48,7 +48,7 @@ def reprocess(name: str, function: str) -> None:
             loaded = load_handler(function)
     except (InvalidValue, SettingsError) as error:
         fail(str(error).replace(VARIABLE, "--handler"), USAGE)
-    warn_of_exposure(settings.dsn)
+    warn_of_weak_tls(settings.dsn)
     done = run(_reprocess(settings, name, loaded, read_settings(load_mistakes), details=details))
     write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
     if done.pruned:

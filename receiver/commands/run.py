@@ -20,11 +20,11 @@ from orbit.runtime.process.journal import as_error
 from orbit.sdk import InvalidConfiguration, OrbitClient
 from orbit.sdk.greenlets import separate_loops
 from orbit.terminal.app import named_app
-from receiver.commands.errors import expected, sentence
+from receiver.commands.errors import expected, explain_error
 from receiver.commands.orbit import SERVICES, orbit_variables
 from receiver.django.config import from_django
 from receiver.embedded.child import EmbeddedFailed
-from receiver.settings import DSN_VARIABLE, WRONG, check_orbit_is_named, load, load_consume
+from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS, check_orbit_is_named, load_consume_settings, load_settings
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
 
     For settings that name Orbit, this starts an embedded one.
     """
-    variables = reach_embedded() if read in {load, load_consume} else os.environ
+    variables = reach_embedded() if read in {load_settings, load_consume_settings} else os.environ
     with errors_end_the_command(), importing_application():
         return read(variables)
 
@@ -116,17 +116,17 @@ def errors_end_the_command() -> Iterator[None]:
     """End the process with 2 after a wrong setting, and with 1 after an error of the database or an embedded Orbit."""
     try:
         yield
-    except WRONG as error:
+    except SETTINGS_ERRORS as error:
         fail(str(error), USAGE)
     except EmbeddedFailed as error:
         fail(str(error), USAGE if error.wrong_setting else FAILURE)
     except DatabaseError as error:
-        fail(sentence(error), FAILURE)
+        fail(explain_error(error), FAILURE)
 
 
 def read_located() -> ConsumeSettings:
     """Read the settings of `consume`, and ask Orbit for the subscription if none is configured."""
-    return run(located(read_settings(load_consume)))
+    return run(located(read_settings(load_consume_settings)))
 
 
 def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
@@ -141,7 +141,7 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
         work.close()
         fail(str(error), USAGE)
     except expected() as error:
-        fail(sentence(error, variable), FAILURE)
+        fail(explain_error(error, variable), FAILURE)
     except (OutputFailed, OSError, click.UsageError):
         # The launcher and click report them.
         raise
@@ -157,7 +157,7 @@ def with_settings(
     read: Callable[[Mapping[str, str]], object],
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
     """Make a command of an async function, which gets the settings before its options."""
-    settings = read_located if read is load_consume else partial(read_settings, read)
+    settings = read_located if read is load_consume_settings else partial(read_settings, read)
     return lambda work: wraps(work)(lambda **options: run(work(settings(), **options)))
 
 

@@ -37,7 +37,7 @@ from receiver.records.body import Body, body_of
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State
-from receiver.settings import load
+from receiver.settings import load_settings
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def show_task(
     settings: Settings, task_id: str | None, *, key: str | None, show_result: bool, as_json: bool
 ) -> None:
@@ -98,7 +98,7 @@ async def show_task(
     await say_state(settings, wanted)
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def show_event(settings: Settings, event_id: str, *, show_result: bool, as_json: bool) -> None:
     """Print a stored event, and whether it is intact."""
     async with open_tables(settings) as (queries, _):

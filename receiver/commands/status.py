@@ -29,7 +29,7 @@ from receiver.observe.tasks.reader import Reader
 from receiver.observe.tasks.state import State
 from receiver.observe.tasks.summary import summary_of, verdict_on
 from receiver.observe.waiting import is_queue_paused, read_causes, reviews_in, unstarted_in
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -53,11 +53,11 @@ _STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
 ENTRIES_SHOWN: Final = 20
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
     """Print what `collect` finds, and exit with 1 if there are problems."""
     configure_logging("WARNING")
-    found = await collect(settings, http)
+    found = await collect_status(settings, http)
     wrong = found["problems"]
     repeat, notes = None, []
     if not as_json:
@@ -105,7 +105,7 @@ def _entry_lines(entries: list[dict[str, Any]]) -> Iterator[str]:
         yield "the schedule has more entries; see: receiver status --json"
 
 
-async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
+async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return what `status` prints."""
     async with OrbitClient(settings.url, settings.credentials) as client:
         surveyed, causes, paused, tasks = await asyncio.gather(
@@ -154,7 +154,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
 async def survey(settings: ConsumeSettings, http: Address | None) -> Survey:
     """Ask the running receiver, the database and Orbit."""
     async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
-        return await survey_with(settings, client, lanes, await answered(ask_instance(http)))
+        return await survey_with(settings, client, lanes, await answered(query_running_receiver(http)))
 
 
 def _lanes(settings: ConsumeSettings) -> LanePool:
@@ -170,7 +170,7 @@ async def _tasks(settings: ConsumeSettings, client: OrbitClient) -> tuple[Summar
     return None
 
 
-async def ask_instance(http: Address | None) -> dict[str, Any] | str:
+async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
     """Read a running receiver's /readyz and /metrics. Raises OSError and HTTPException.
 
     Return the fields to print, with the readiness checks under the key CHECKS, or a message if it is no receiver.

@@ -13,13 +13,13 @@ from orbit.terminal.lines import shown
 from orbit.terminal.printer import Printer
 from receiver.commands.reading import EVENT_FIRST, members_of, open_tables
 from receiver.commands.run import say, with_settings
-from receiver.settings import load
+from receiver.settings import load_settings
 
 if TYPE_CHECKING:
     from receiver.records.queries import Queries, StoredEvent
     from receiver.settings import Settings
 
-PAGE: Final = 200
+PAGE_SIZE: Final = 200
 """At most this many events are read at a time."""
 
 PAUSE_S: Final = 1.0
@@ -36,23 +36,23 @@ class Tail:
         self._queries = queries
         self._seen: set[str] | None = None
 
-    async def next(self, first: int) -> tuple[list[StoredEvent], bool]:
+    async def poll(self, first: int) -> tuple[list[StoredEvent], bool]:
         """Return the events since the last call, oldest first, and whether some were left out.
 
         The first call returns at most `first` events. Raises NotCommitted and TooLarge. Safe to cancel.
         """
-        newest = await self._queries.newest(PAGE)
+        newest = await self._queries.newest(PAGE_SIZE)
         if self._seen is None:
             chosen, missed = newest[:first], False
         else:
             chosen = [event_id for event_id in newest if event_id not in self._seen]
-            missed = len(chosen) == PAGE
+            missed = len(chosen) == PAGE_SIZE
         events = await self._queries.events(chosen)
         self._seen = set(newest)
         return events, missed
 
 
-@with_settings(load)
+@with_settings(load_settings)
 async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")
@@ -66,7 +66,7 @@ async def _follow(settings: Settings, lines: int, out: Printer) -> None:
         away = False
         while not reader_left():
             try:
-                events, missed = await source.next(lines)
+                events, missed = await source.poll(lines)
             except NotCommitted as error:
                 if not error.kind.passes:
                     raise
@@ -76,7 +76,7 @@ async def _follow(settings: Settings, lines: int, out: Printer) -> None:
             else:
                 away = False
                 if missed:
-                    say(f"more than {PAGE} events at a time; some are left out")
+                    say(f"more than {PAGE_SIZE} events at a time; some are left out")
                 for event in events:
                     out.members(shown(members_of(event), first=EVENT_FIRST))
             await asyncio.sleep(PAUSE_S)

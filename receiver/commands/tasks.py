@@ -26,7 +26,7 @@ from receiver.observe.tasks.history import find
 from receiver.observe.tasks.lists import Filter, page_of
 from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import State
-from receiver.settings import WRONG, load_consume
+from receiver.settings import SETTINGS_ERRORS, load_consume_settings
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ _Field: TypeAlias = Literal["name", "queue"]
 _NEEDY: Final = (Filter(state=State.NEEDS_REVIEW), Filter(cause=HELD), Filter(state=State.FAILED))
 
 
-@with_settings(load_consume)
+@with_settings(load_consume_settings)
 async def tasks(
     settings: ConsumeSettings,
     *,
@@ -137,10 +137,10 @@ def _lanes(settings: Settings) -> LanePool:
 
 async def say_state(settings: Settings, text: str) -> None:
     """Say on stderr what the dashboard says of a task. `show` must also work without Orbit, so a failure is none."""
-    with suppress(OrbitError, DatabaseError, TimeoutError, *WRONG):
+    with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
             variables = {name: one for name, one in (await find_orbit_variables()).items() if name != VARIABLE}
-            whole = await located(load_consume(variables))
+            whole = await located(load_consume_settings(variables))
             async with OrbitClient(whole.url, whole.credentials) as client:
                 task = await find(await Reader.open(whole, client, lanes), text)
         if task is not None:

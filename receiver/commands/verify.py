@@ -20,7 +20,7 @@ from receiver.repair.verify.platform import compare, compare_outbox
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.restore.loss import LossCheck
-from receiver.settings import load_dsn, warn_of_exposure
+from receiver.settings import load_dsn, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
@@ -34,7 +34,7 @@ def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
     """Print the problems, and exit with 1 if there are any."""
     settings = read_located() if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
-    warn_of_exposure(dsn)
+    warn_of_weak_tls(dsn)
     if run(_verify(dsn, settings, ignored, as_json=as_json)):
         raise SystemExit(FAILURE)
 

@@ -20,14 +20,14 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import alive, health, monitoring
 from orbit.runtime.shutdown import HARD_S, shutdown_signals
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
-from receiver.commands.errors import sentence
+from receiver.commands.errors import explain_error
 from receiver.commands.reload import drain_on_request
 from receiver.commands.run import read_settings, run
 from receiver.consume.run import NOT_AVAILABLE
-from receiver.django.installed import is_embedded
+from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
 from receiver.records.state import CALL_S
-from receiver.settings import check_options, load, load_dsn
+from receiver.settings import check_options, load_dsn, load_settings
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class _Services:
 
 def _services_in(variables: Mapping[str, str]) -> _Services:
     check_options(variables)
-    separate = None if may_be_embedded(variables, asked_for=is_embedded()) else load(variables)
+    separate = None if may_be_embedded(variables, asked_for=has_embedded_app()) else load_settings(variables)
     return _Services(load_dsn(variables), separate)
 
 
@@ -103,7 +103,7 @@ async def _outage_of_database(dsn: DSN) -> str | None:
     except DatabaseError as error:
         if not error.kind.passes:
             raise
-        return sentence(error)
+        return explain_error(error)
     return None
 
 
@@ -114,5 +114,5 @@ async def _outage_of_orbit(settings: Settings) -> str | None:
     except (HTTPError, InvalidResponse, TransportError) as error:
         if isinstance(error, HTTPError | InvalidResponse) and error.status not in NOT_AVAILABLE:
             raise
-        return sentence(error)
+        return explain_error(error)
     return None

@@ -11,7 +11,7 @@ from orbit.runtime.process import loop
 from orbit.runtime.settings import unless_blank
 from orbit.sdk import InvalidConfiguration
 from receiver.config.retention import MESSAGES_VARIABLE
-from receiver.django.installed import ALIAS_SETTING, APP, django_settings, is_running
+from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, django_settings, is_django_app_ready
 from receiver.embedded.install import has_tables
 from receiver.records.access import Rows
 from receiver.records.privileges import select_any
@@ -31,11 +31,11 @@ _NO_SIGN: Final = (
 def settings_have_orbit() -> bool:
     """Return whether any setting, even a misspelt one, is for tasks or their results. This imports Django's tasks."""
     names = [name for name in os.environ if unless_blank(os.environ, name)]
-    if is_running():
+    if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
     if any(setting.removesuffix("_FILE") not in _NO_SIGN for setting in filter(None, map(setting_like, names))):
         return True
-    return is_running() and _django_has_orbit()
+    return is_django_app_ready() and _django_has_orbit()
 
 
 def _django_has_orbit() -> bool:
@@ -43,7 +43,7 @@ def _django_has_orbit() -> bool:
 
     from receiver.django.project import app
 
-    if any(config.name.startswith(f"{APP}.") for config in apps.get_app_configs()):
+    if any(config.name.startswith(f"{RECEIVER_APP}.") for config in apps.get_app_configs()):
         return True
     try:
         with importing_application():

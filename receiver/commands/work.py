@@ -32,18 +32,18 @@ from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.application import full_name, use_app
 from receiver.commands.errors import log_end
-from receiver.commands.ignored import doubt_about_retention, warn_of_ignored
+from receiver.commands.ignored import describe_ambiguous_retention, warn_of_ignored
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
 from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
 from receiver.commands.serving import dashboard_of
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, is_debug
-from receiver.django.installed import is_running
+from receiver.django.installed import is_django_app_ready
 from receiver.encryption.keys import encrypts_all
 from receiver.handler.call import VARIABLE
 from receiver.outbox.revoked import Revoked
-from receiver.settings import load_consume, warn_of_exposure
+from receiver.settings import load_consume_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -94,7 +94,7 @@ def work(
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     if wait:
         wait_for_services(http, requests)
-    settings = read_settings(load_consume)
+    settings = read_settings(load_consume_settings)
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
@@ -111,13 +111,13 @@ def work(
         fail(str(error), USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
     if app.has_bodies:
-        settings = dataclasses.replace(settings, calls_at_once=app.concurrency)
+        settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
     drain_s = _drain_s(drain, waits_for_tasks=requests is None and any(one.waits_for_tasks for one in companions))
     collect_less_often()
-    warn_of_exposure(settings.dsn)
+    warn_of_weak_tls(settings.dsn)
     warn_of_ignored(app)
-    if reason := doubt_about_retention(os.environ, settings.retention):
+    if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
     banner = Banner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
     serve_page = banner.naming(dashboard_of(page, has_buttons=page_buttons))
@@ -132,7 +132,7 @@ def _load_app(name: str | None, option: str | None) -> None:
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     if option:
         name = read_settings(lambda _: full_name(option))
-    name = name or os.environ.get(VARIABLE) or (APP_NAME if is_running() else None)
+    name = name or os.environ.get(VARIABLE) or (APP_NAME if is_django_app_ready() else None)
     if name is None:
         raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
     read_settings(lambda _: use_app(name))

@@ -17,7 +17,7 @@ from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE, awaits_body, versions_in
-from receiver.django.installed import HANDLER as DJANGO_HANDLER
+from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
@@ -263,7 +263,7 @@ def _about(entry: Entry) -> dict[str, str]:
 def _task_names(entry: Entry) -> dict[str, str]:
     """Return the task's name and Celery's id, in the fields that the task's own log records have."""
     name, labels = entry.event.handler, entry.event.labels
-    if name in CARRIERS or name == DJANGO_HANDLER:
+    if name in CARRIERS or name == DJANGO_TASK_HANDLER:
         name = labels.get(TASK_LABEL, name)
     fields = {"task_name": name, **id_label(labels)} if name else {}
     return {field: escaped(value) for field, value in fields.items()}

@@ -128,7 +128,7 @@ async def consume(
         probe = Probe(probing, **admission.for_store)
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
-        at_once = min(transactions, settings.calls_at_once or transactions)
+        at_once = min(transactions, settings.max_concurrent_calls or transactions)
         queue = InboxQueue(
             store,
             at_once,
@@ -172,11 +172,11 @@ async def consume(
         loss = LossWatch(
             check,
             lanes,
-            recovery.replay_missing if settings.repairs else None,
+            recovery.replay_missing if settings.replays_automatically else None,
             recovery.before_check,
             embedded=settings.embedded,
             on_complete=fence.note_complete,
-            on_loss=recovery.check_loss if settings.repairs else None,
+            on_loss=recovery.check_loss if settings.replays_automatically else None,
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(

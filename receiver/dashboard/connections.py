@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.dashboard.visit import Connections, Unavailable
-from receiver.django.installed import EMBEDDED_APP, is_embedded, is_running
+from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for
 from receiver.handler.call import VARIABLE
 from receiver.records.access import if_migrated
 from receiver.records.state import CALL_S, embedded_queue
-from receiver.settings import URL_VARIABLE, WRONG, load_consume, load_dsn
+from receiver.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) ->
     async with AsyncExitStack() as stack:
         try:
             connections = await _open(stack, dict(read_variables()), user)
-        except WRONG as error:
+        except SETTINGS_ERRORS as error:
             raise Unavailable(f"Check the settings. {error}") from None
         yield connections
 
@@ -49,16 +49,16 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
         variables, lanes, transport = variables_for(node, node.queue_id, variables), node.pool, node.transport
     else:
         lanes = await stack.enter_async_context(LanePool(dsn, LANES, name=_NAME))
-    settings = load_consume(variables)
+    settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
     return Connections(await located(settings, client), client, lanes, {})
 
 
 async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
-    if not may_be_embedded(variables, asked_for=is_embedded()):
+    if not may_be_embedded(variables, asked_for=has_embedded_app()):
         return False
-    if not is_embedded():  # `receiver init --embedded` works without the app
+    if not has_embedded_app():  # `receiver init --embedded` works without the app
         async with LanePool(dsn, 1, name=_NAME) as lanes:
             if not await _is_recorded(lanes):
                 raise Unavailable(_no_orbit())
@@ -66,7 +66,7 @@ async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
 
 
 def _no_orbit() -> str:
-    install = f'add "{EMBEDDED_APP}" to INSTALLED_APPS' if is_running() else "run `receiver init --embedded`"
+    install = f'add "{EMBEDDED_APP}" to INSTALLED_APPS' if is_django_app_ready() else "run `receiver init --embedded`"
     return (
         f"the settings name no Orbit, and the database has no embedded one; set {URL_VARIABLE}, or {install}."
         " If a backup is being loaded, wait until that is over"

@@ -33,7 +33,7 @@ from receiver.dashboard.fields import (
     positions_in,
     text_in,
 )
-from receiver.explanations import sentence
+from receiver.explanations import explain_error
 from receiver.observe.tasks.history import is_ref
 from receiver.observe.tasks.lists import page_of
 from receiver.observe.tasks.state import Action, Place, State
@@ -153,7 +153,7 @@ async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | 
             if not positions or time.monotonic() >= stop:
                 break
     except (OrbitError, DatabaseError) as error:
-        trouble = sentence(error)
+        trouble = explain_error(error)
     if positions is not None and not positions:
         return _done(fields, decision.action, counts, count_in(fields, "total"), [])
     progress = {"from": field_of(positions) if positions else "", **{name: str(counts[name]) for name in COUNTS}}

@@ -17,7 +17,7 @@ from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
-from receiver.explanations import sentence
+from receiver.explanations import explain_error
 from receiver.observe.beat import BeatRows, beat_problems
 from receiver.observe.survey import survey
 from receiver.observe.tasks.history import find, find_earlier_step, history_for, is_ref
@@ -94,7 +94,7 @@ async def _summary(connections: Connections) -> tuple[Reader, Summary] | str:
 
 def reason_of(error: OrbitError | DatabaseError) -> str:
     """Say why a page cannot be shown."""
-    text = sentence(error)
+    text = explain_error(error)
     return f"{text[:1].upper()}{text[1:]}."
 
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
-from receiver.django.installed import alias, database_of, has_transaction
+from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualified
 
@@ -40,7 +40,7 @@ def of_django() -> Connection:
     """Return the calling thread's connection to the receiver's database. Raises TypeError without Django."""
     if "django.db" not in sys.modules:
         raise TypeError("without Django, first_time needs a session or a connection, as in first_time(session, ...)")
-    return _OfDjango(sys.modules["django.db"].connections[alias()])
+    return _OfDjango(sys.modules["django.db"].connections[database_alias()])
 
 
 def of(given: Any) -> Connection:
@@ -82,7 +82,7 @@ class _OfDjango:
             from django.db.transaction import TransactionManagementError
 
             raise TransactionManagementError(f"{_NO_TRANSACTION}; call it inside `atomic` for {connection.alias!r}")
-        self._database = None if self.is_sqlite else database_of(connection)
+        self._database = None if self.is_sqlite else configured_database_name(connection)
 
     def insert(self, sql: str, values: Mapping[str, Any]) -> bool:
         from django.db import DatabaseError

@@ -10,7 +10,7 @@ from django.core import checks
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
-from receiver.django.installed import alias
+from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
 from receiver.handler.current import AT_BEGIN, BEFORE_TASK
 
@@ -73,7 +73,7 @@ def _refuse_statements_in_atomic() -> None:
 
     Django cannot execute that statement, and on another connection it would not commit with the block.
     """
-    if connections[alias()].in_atomic_block:
+    if connections[database_alias()].in_atomic_block:
         raise TypeError(
             "inside Django's atomic, call the task's submit() or receiver.django.outbox.submit; Django cannot execute"
             " the statement of receiver.outbox.task"

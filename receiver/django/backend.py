@@ -26,10 +26,19 @@ from receiver.app import once
 from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
 from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import outbox, sending, task_results
-from receiver.django.installed import APP
+from receiver.django.installed import RECEIVER_APP
 from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
-from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
+from receiver.django.task_results import (
+    DJANGO_TASK_HANDLER,
+    Ended,
+    Enqueued,
+    error_of,
+    finished,
+    ready,
+    started,
+    task_at,
+)
 from receiver.handler.origin import NotDerivable
 from receiver.outbox import outages
 from receiver.outbox.keys import key_for
@@ -99,10 +108,10 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
 
     def check(self, **_: object) -> list[checks.Error]:
         """Let `manage.py check` find what would make every `enqueue` fail."""
-        if not apps.is_installed(APP):
-            return [checks.Error(f'TASKS[{self.alias!r}] needs "{APP}" in INSTALLED_APPS', id="receiver.E001")]
+        if not apps.is_installed(RECEIVER_APP):
+            return [checks.Error(f'TASKS[{self.alias!r}] needs "{RECEIVER_APP}" in INSTALLED_APPS', id="receiver.E001")]
         try:
-            row_of(HANDLER, None, "key", self._options("task", "queue"))
+            row_of(DJANGO_TASK_HANDLER, None, "key", self._options("task", "queue"))
         except (sdk.InvalidRequest, TypeError) as error:
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
         return []
@@ -173,7 +182,7 @@ def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
     with _DEFINING:
         if queue_name not in _TASKS:
             options: Any = {"queue_name": queue_name, "version": version_of(queue_name)}
-            _TASKS[queue_name] = app._define(HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
+            _TASKS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
         return _TASKS[queue_name]
 
 

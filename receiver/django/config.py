@@ -20,11 +20,11 @@ from orbit.sdk.usercode.named import NotFound
 from receiver.config.logins import BACKEND, use_backend, zone_after
 from receiver.django.installed import (
     ALIAS_SETTING,
-    APP,
     DEFAULTS_SETTING,
-    alias,
+    RECEIVER_APP,
+    database_alias,
     django_settings,
-    is_running,
+    is_django_app_ready,
     is_test_database,
 )
 from receiver.encryption.keys import KEYS_SETTING
@@ -49,7 +49,7 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
     would be stored without the user's rows. Settings that cannot be imported are only an error if the command has no
     DSN without them, or if they are `needed`.
     """
-    if variables.get(MODULE_VARIABLE) and not is_running():
+    if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
         with suppress(SettingsError):
             load_handler(variables.get(VARIABLE, ""))
@@ -58,7 +58,7 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
         ours = named = False
         try:
             named = bool(getattr(django_settings(), VARIABLE, None))
-            if ours := any(one.startswith(APP) for one in django_settings().INSTALLED_APPS):
+            if ours := any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
             if ours or needed or Environment(variables).optional_secret(DSN_VARIABLE) is None:
@@ -68,11 +68,11 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
             # Whoever reads the advice may be in another shell, which lacks the variable.
             advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
         if stores and named and not ours and not variables.get(VARIABLE):
-            raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{APP}" in INSTALLED_APPS')
+            raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')
     found = from_running_django(variables, needs_handler=stores)
     if (
         stores
-        and is_running()
+        and is_django_app_ready()
         and not (variables.get(VARIABLE) or VARIABLE in found or hasattr(django_settings(), VARIABLE))
     ):
         raise SettingsError(
@@ -91,7 +91,7 @@ def from_running_django(
     RECEIVER_HANDLER setting is refused, because it usually comes from a forgotten environment variable. Without that
     setting, the handler is then the project's App, if the App has tasks.
     """
-    if not is_running():
+    if not is_django_app_ready():
         return {}
     advice.program = advice.program or advice.IN_DJANGO
     settings, database = django_settings(), _database()
@@ -113,10 +113,10 @@ def from_running_django(
             found[VARIABLE] = APP_NAME
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
-        return found | with_backend(database, None)
-    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != name_of(database):
-        raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{alias()!r}] of Django; unset it")
-    return found | with_backend(database, given)
+        return found | register_database(database, None)
+    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != get_database_name(database):
+        raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{database_alias()!r}] of Django; unset it")
+    return found | register_database(database, given)
 
 
 def project_variables() -> dict[str, str]:
@@ -128,14 +128,14 @@ def project_variables() -> dict[str, str]:
     return variables | from_running_django(variables)
 
 
-def with_backend(database: Mapping[str, Any], given: str | None) -> dict[str, str]:
+def register_database(database: Mapping[str, Any], given: str | None) -> dict[str, str]:
     """Return the variable with the DSN of the receiver's entry of DATABASES. Its connections ask Django's backend.
 
     If another DSN is `given`, that has its own account, and the result is empty. The same DSN is given in a process
     that has inherited the variable. Raises SettingsError. No I/O.
     """
     try:
-        text = dsn_of(database)
+        text = build_dsn(database)
     except SettingsError:
         if given is None:
             raise
@@ -150,14 +150,14 @@ def _ask_backend() -> str:
     """Return the DSN with which Django would connect now. This may block. Raises SettingsError."""
     try:
         # As in any new thread of Django. It opens no connection.
-        backend = import_module("django.db").connections.create_connection(alias())
+        backend = import_module("django.db").connections.create_connection(database_alias())
         arguments = backend.get_connection_params()
     except Exception as error:  # noqa: BLE001 - the project's code can raise anything, and its text may have a secret
         raise SettingsError(BACKEND, f"get_connection_params raised {class_name(error)} at {line_of(error)}") from None
-    return dsn_of({**backend.settings_dict, "OPTIONS": arguments})
+    return build_dsn({**backend.settings_dict, "OPTIONS": arguments})
 
 
-def dsn_of(database: Mapping[str, Any]) -> str:
+def build_dsn(database: Mapping[str, Any]) -> str:
     """Return the DSN for an entry of DATABASES. Raises SettingsError. No I/O."""
     options = database.get("OPTIONS", {})
     if options.get("read_default_file") or options.get("option_files"):
@@ -167,7 +167,7 @@ def dsn_of(database: Mapping[str, Any]) -> str:
         for one in (
             _value(database, "USER", "user"),
             _value(database, "PASSWORD", "password", "passwd"),
-            name_of(database),
+            get_database_name(database),
         )
     )
     socket = _value(database, None, "unix_socket")
@@ -187,7 +187,7 @@ def dsn_of(database: Mapping[str, Any]) -> str:
     return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
 
 
-def name_of(database: Mapping[str, Any]) -> str:
+def get_database_name(database: Mapping[str, Any]) -> str:
     """Return the name of the database to which an entry of DATABASES connects. Raises SettingsError. No I/O."""
     return _value(database, "NAME", "database", "db")
 
@@ -219,7 +219,7 @@ def _text(name: str, value: object) -> str:
         raise SettingsError(name, "must be a text, or bytes in UTF-8") from None
 
 
-def dsn_of_tests() -> str:
+def get_test_dsn() -> str:
     """Return the DSN of Django's test database.
 
     Raises TypeError outside of a Django test. Raises RuntimeError inside `atomic`, as in a TestCase, whose uncommitted
@@ -231,10 +231,10 @@ def dsn_of_tests() -> str:
             "the handler has a connection of its own, which cannot see this test's rows: use TransactionTestCase"
             " instead of TestCase, or django_db(transaction=True)"
         )
-    return dsn_of(connection.settings_dict)
+    return build_dsn(connection.settings_dict)
 
 
-def rows_of_tests(query: str) -> list[tuple[Any, ...]]:
+def query_test_database(query: str) -> list[tuple[Any, ...]]:
     """Run a query on the connection of Django's running test. Raises TypeError outside of a Django test."""
     with _connection_of_tests().cursor() as cursor:
         cursor.execute(query)
@@ -242,24 +242,30 @@ def rows_of_tests(query: str) -> list[tuple[Any, ...]]:
 
 
 def _connection_of_tests() -> Any:
-    if not is_running() or not is_test_database(_database()):
-        raise TypeError(f"dsn is needed, except in a test of Django with {APP} in INSTALLED_APPS")
-    return import_module("django.db").connections[alias()]
+    if not is_django_app_ready() or not is_test_database(_database()):
+        raise TypeError(f"dsn is needed, except in a test of Django with {RECEIVER_APP} in INSTALLED_APPS")
+    return import_module("django.db").connections[database_alias()]
 
 
-async def dsn_of_async_tests() -> str:
+async def get_test_dsn_async() -> str:
     """Call `dsn_of_tests` in the thread that has the test's connection. Safe to cancel."""
-    return str(await import_module("asgiref.sync").sync_to_async(dsn_of_tests)()) if is_running() else dsn_of_tests()
+    return (
+        str(await import_module("asgiref.sync").sync_to_async(get_test_dsn)())
+        if is_django_app_ready()
+        else get_test_dsn()
+    )
 
 
 def is_debug() -> bool:
     """Return whether this process is a Django project with DEBUG."""
-    return is_running() and bool(django_settings().DEBUG)
+    return is_django_app_ready() and bool(django_settings().DEBUG)
 
 
 def _database() -> Mapping[str, Any]:
     connections = import_module("django.db").connections
-    if alias() not in connections.settings or connections[alias()].vendor != "mysql":
-        raise SettingsError(f"DATABASES[{alias()!r}]", f"must be a MySQL database; {ALIAS_SETTING} chooses another one")
-    database: Mapping[str, Any] = connections.settings[alias()]
+    if database_alias() not in connections.settings or connections[database_alias()].vendor != "mysql":
+        raise SettingsError(
+            f"DATABASES[{database_alias()!r}]", f"must be a MySQL database; {ALIAS_SETTING} chooses another one"
+        )
+    database: Mapping[str, Any] = connections.settings[database_alias()]
     return database

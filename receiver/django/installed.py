@@ -15,25 +15,25 @@ from receiver.config.names import DEFAULT_NAME
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-APP: Final = "receiver.django"
+RECEIVER_APP: Final = "receiver.django"
 EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
-HANDLER: Final = "django.task"
+DJANGO_TASK_HANDLER: Final = "django.task"
 """The handler name that all Django tasks share in Orbit.
 
 A worker must name its handlers when it connects, and Django has no list of its tasks.
 """
 
 
-def alias() -> str:
+def database_alias() -> str:
     """Return the name in DATABASES of the database that has the receiver's tables."""
     return str(getattr(django_settings(), ALIAS_SETTING, "default"))
 
 
 def receiver_name() -> str:
     """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
-    setting = is_running() and (
+    setting = is_django_app_ready() and (
         os.environ.get("RECEIVER_NAME", "").strip() or getattr(django_settings(), "RECEIVER_NAME", None)
     )
     return str(setting or DEFAULT_NAME)
@@ -50,27 +50,27 @@ def has_transaction(connection: Any) -> bool:
     return bool(connection.in_atomic_block or not autocommit)
 
 
-def database_of(connection: Any) -> str:
+def configured_database_name(connection: Any) -> str:
     """Return the database in a connection's settings. It is empty if only an option file names it."""
     options = connection.settings_dict["OPTIONS"]
     return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")
 
 
-def is_running() -> bool:
+def is_django_app_ready() -> bool:
     """Return whether Django is set up, and has this app."""
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
-    return apps is not None and apps.ready and apps.is_installed(APP)
+    return apps is not None and apps.ready and apps.is_installed(RECEIVER_APP)
 
 
-def is_embedded() -> bool:
+def has_embedded_app() -> bool:
     """Return whether Django is set up, and has the app for an embedded Orbit."""
-    return is_running() and sys.modules["django.apps"].apps.is_installed(EMBEDDED_APP)
+    return is_django_app_ready() and sys.modules["django.apps"].apps.is_installed(EMBEDDED_APP)
 
 
-def is_configured() -> bool:
+def is_django_app_configured() -> bool:
     """Return whether Django's settings have this app, even if Django is not set up yet."""
     loaded = "django.conf" in sys.modules and (django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
-    return bool(loaded) and any(one.startswith(APP) for one in django_settings().INSTALLED_APPS)
+    return bool(loaded) and any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS)
 
 
 def django_settings() -> Any:

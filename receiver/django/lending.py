@@ -30,8 +30,8 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
-from receiver.django.config import name_of
-from receiver.django.installed import alias
+from receiver.django.config import get_database_name
+from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
 from receiver.handler.current import CURRENT
 from receiver.handler.dbapi import INSIDE, Cursor
@@ -120,10 +120,10 @@ class _Database:
     """
 
     def __init__(self, application: Application) -> None:
-        self.alias = alias()
+        self.alias = database_alias()
         self.settings = connections.settings[self.alias]
         self.wrapper_class = original = _backend(self.settings["ENGINE"]).DatabaseWrapper
-        self.ours = original.vendor == "mysql" and name_of(self.settings) == application.database
+        self.ours = original.vendor == "mysql" and get_database_name(self.settings) == application.database
         begin_and_end = Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback
         self.has_plugin = not all(map(_is_djangos, begin_and_end))
 

@@ -9,7 +9,13 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
-from receiver.django.installed import ALIAS_SETTING, alias, database_of, has_transaction, receiver_name
+from receiver.django.installed import (
+    ALIAS_SETTING,
+    configured_database_name,
+    database_alias,
+    has_transaction,
+    receiver_name,
+)
 from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
@@ -44,26 +50,26 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
     Raises InvalidRequest for a wrong argument, IntegrityError if the key has another task, and
     TransactionManagementError outside of a transaction, where a crash could separate the task from your rows.
     """
-    write(row_in_project(handler, payload, key, options))
+    write(build_project_row(handler, payload, key, options))
 
 
-def row_in_project(handler: str, payload: object, key: str, options: Options) -> dict[str, Any]:
+def build_project_row(handler: str, payload: object, key: str, options: Options) -> dict[str, Any]:
     """Call `row_of` with the queue of Django's settings."""
     return row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
 
 
 def in_transaction() -> bool:
     """Return whether a statement on Django's connection would wait for a COMMIT. This opens no connection."""
-    return has_transaction(connections[alias()])
+    return has_transaction(connections[database_alias()])
 
 
 def write(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row in Django's open transaction. Raises as `submit` does."""
-    connection = connections[alias()]
+    connection = connections[database_alias()]
     _require_mysql(connection)
     if not in_transaction():
         refused = NoTransaction(
-            f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
+            f"submit needs a transaction: call it in the same atomic(using={database_alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
         refused.row = row
@@ -80,7 +86,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] 
         with connection.cursor() as cursor:
             cursor.execute(_for_outbox(query_for_keys(keys, row["queue_id"]), connection), ())
             after.require_found(keys, cursor.fetchall())
-    database, sql = database_of(connection), insert_for(row)
+    database, sql = configured_database_name(connection), insert_for(row)
     if _is_shared() is not None or not database:
         execute([*before, (sql, row)], connection)
     else:
@@ -111,8 +117,8 @@ def _for_outbox(sql: str, connection: Any) -> str:
     """Return a statement that uses the right database, also after the application has changed to a tenant's."""
     if not _is_shared():
         return sql
-    if not (database := database_of(connection)):
-        raise ImproperlyConfigured(f"{tenants.VARIABLE} needs a NAME in DATABASES[{alias()!r}]")
+    if not (database := configured_database_name(connection)):
+        raise ImproperlyConfigured(f"{tenants.VARIABLE} needs a NAME in DATABASES[{database_alias()!r}]")
     return tenants.qualified(sql, database.replace("%", "%%"))
 
 
@@ -128,12 +134,14 @@ def _current_database(connection: Any) -> str:
 
 def _require_mysql(connection: Any) -> None:
     if connection.vendor != "mysql":
-        raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
+        raise ImproperlyConfigured(
+            f"the outbox needs MySQL in DATABASES[{database_alias()!r}]; {ALIAS_SETTING} chooses another"
+        )
 
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
     """Execute the query of `receiver.records.outbox.progress`."""
-    connection = connections[alias()]
+    connection = connections[database_alias()]
     with connection.cursor() as cursor:
         cursor.execute(_for_outbox(query, connection), parameters(receiver_name(), handler, key))
         return list(cursor.fetchall())

@@ -12,7 +12,7 @@ from django.db import connections
 from receiver.app.definition import App
 from receiver.app.options import app_defaults
 from receiver.django import outbox
-from receiver.django.installed import DEFAULTS_SETTING, alias, receiver_name
+from receiver.django.installed import DEFAULTS_SETTING, database_alias, receiver_name
 from receiver.outbox.request import QUEUE_VARIABLE, by_payload, revocation_of
 from receiver.records.outbox.progress import query
 from receiver.records.revocations import rows as revocations
@@ -31,12 +31,12 @@ class DjangoApp(App):
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task inside `atomic`."""
-        outbox.write(by_payload(outbox.row_in_project(name, payload, key, options), key))
+        outbox.write(by_payload(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
         """Write a revocation with Django's connection, in its transaction if it has one."""
         values = revocation_of(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
-        outbox.execute([(revocations.INSERT, values)], connections[alias()])
+        outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
         """Write in the thread in which Django's ORM would. After a cancellation, the statement ends there."""

@@ -17,7 +17,7 @@ from asgiref.sync import AsyncToSync
 from django.db import Error, InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
-from receiver.django.installed import alias
+from receiver.django.installed import database_alias
 from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
 from receiver.records.outbox.inserts import Write
 
@@ -34,7 +34,7 @@ class DjangoConnections(OwnConnections):
     retry_on = _LOST
 
     def __init__(self) -> None:
-        settings = connections.settings[alias()]
+        settings = connections.settings[database_alias()]
         self.database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # tests change the name
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
@@ -43,7 +43,7 @@ class DjangoConnections(OwnConnections):
             self._run(partial(self.commit, row, before))
 
     def _connect(self) -> Any:
-        connection = connections.create_connection(alias())
+        connection = connections.create_connection(database_alias())
         connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
         connection.inc_thread_sharing()  # one thread after the other borrows it
         if _is_plain(connection):
@@ -70,7 +70,7 @@ def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[
 
 def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
-    connection = connections[alias()]
+    connection = connections[database_alias()]
     if connection.connection is not None and not before:  # several statements need a transaction of our own
         try:
             outbox.insert(row, connection)

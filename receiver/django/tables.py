@@ -7,7 +7,7 @@ from typing import Any
 from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
-from receiver.django.installed import alias
+from receiver.django.installed import database_alias
 from receiver.records.dialect import ddl_for
 from receiver.records.migrate import STEPS, table_created_by
 from receiver.records.schema import ddl
@@ -20,7 +20,7 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     """
     connection = editor.connection
     # The receiver refuses to start on another kind of database, but a project may test the rest of itself with SQLite.
-    if connection.alias != alias() or connection.vendor != "mysql":
+    if connection.alias != database_alias() or connection.vendor != "mysql":
         return
     present = connection.introspection.table_names()
     for sql in (*ddl(), *(step.statement.sql().decode() for step in STEPS if step.version <= version)):

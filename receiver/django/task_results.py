@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from receiver.app.encrypted import plain_payload
-from receiver.django.installed import HANDLER as HANDLER  # noqa: PLC0414 - exported
+from receiver.django.installed import DJANGO_TASK_HANDLER as DJANGO_TASK_HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
 from receiver.flows.end import without_end
@@ -30,7 +30,7 @@ UNKNOWN_WORKER: Final = "unknown"
 _ABORTED: Final = "receiver.django.tasks.Aborted"
 _UNKNOWN: Final = "receiver.django.tasks.OutcomeUnknown"
 
-_READ: Final = progress.query(with_request=True)
+_RESULT_QUERY: Final = progress.query(with_request=True)
 
 
 class Enqueued(msgspec.Struct, kw_only=True):
@@ -124,7 +124,7 @@ def error_of(path: str, text: str) -> dict[str, str]:
 
 def read(api: Api, result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` and `decrypt` raise."""
-    if (found := progress.furthest(read_progress(_READ, HANDLER, key := str(result_id)))) is None:
+    if (found := progress.furthest(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id)))) is None:
         raise api.TaskResultDoesNotExist(result_id)
     sent = task_in(found.request or "", "")
     call = msgspec.json.decode(plain_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)

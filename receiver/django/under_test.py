@@ -6,7 +6,7 @@ import sys
 
 from django.db import connections
 
-from receiver.django.installed import alias, is_test_database
+from receiver.django.installed import database_alias, is_test_database
 from receiver.records.testing import DELETE_ALL
 
 
@@ -44,4 +44,4 @@ def _is_sqlite_of_tests(using: str) -> bool:
 
 def _is_ours_in_tests(using: str) -> bool:
     testing = hasattr(sys.modules.get("django.core.mail"), "outbox")  # only Django's test environment sets it
-    return testing and using == alias()
+    return testing and using == database_alias()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from orbit.runtime.settings import Environment
 from receiver.embedded.child import EmbeddedFailed
 from receiver.embedded.install import has_tables, migrate, recorded_queue, refuse_url
-from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, OF_SEPARATE, URL_VARIABLE
+from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, SEPARATE_ORBIT_VARIABLES, URL_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,7 +33,10 @@ def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
         refuse_url(variables)
         return True
     environment = Environment(variables)
-    return not any(map(environment.optional, OF_SEPARATE)) and environment.optional_secret(DSN_VARIABLE) is not None
+    return (
+        not any(map(environment.optional, SEPARATE_ORBIT_VARIABLES))
+        and environment.optional_secret(DSN_VARIABLE) is not None
+    )
 
 
 def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
@@ -57,6 +60,6 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
 
 def variables_for(node: Reachable, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
-    others = {name: value for name, value in variables.items() if name not in OF_SEPARATE}
+    others = {name: value for name, value in variables.items() if name not in SEPARATE_ORBIT_VARIABLES}
     own = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}
     return others | own | {EMBEDDED_VARIABLE: "1"}

@@ -15,7 +15,7 @@ from orbit.page.problem import Problem
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
-from receiver.explanations import sentence
+from receiver.explanations import explain_error
 from receiver.flows.reading import Flows, Overview
 from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatRows, beat_fields
@@ -230,7 +230,7 @@ async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
     try:
         return await asking
     except (DatabaseError, OrbitError) as error:
-        return sentence(error)
+        return explain_error(error)
     except (OSError, HTTPException) as error:
         return f"no answer ({type(error).__name__})"
 

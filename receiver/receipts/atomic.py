@@ -10,7 +10,7 @@ from typing import Any, Final
 from django.db import Error, connections, transaction
 
 from receiver.app.extension import EXTENSIONS
-from receiver.django.installed import alias, database_of, has_transaction
+from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox import outages
 from receiver.outbox.tenants import qualified
 
@@ -31,7 +31,7 @@ class AtomicTransaction:
     sleep_on_loop: Callable[[float], None] | None = None
 
     def __init__(self, connection: Any = None) -> None:
-        self.connection = connection or connections[alias()]
+        self.connection = connection or connections[database_alias()]
         self._atomic: Any = None
         self._hooks: list[Any] = []
         self.wants_rollback = False
@@ -164,4 +164,4 @@ class AtomicTransaction:
     @cached_property
     def _database(self) -> str:
         """Receipts stay in the configured database, even if the task changes to a tenant's."""
-        return database_of(self.connection).replace("%", "%%")
+        return configured_database_name(self.connection).replace("%", "%%")

@@ -15,7 +15,7 @@ from msgspec import UNSET
 
 from orbit.sdk.usercode.functions import called, yields
 from receiver.app.once import MARK
-from receiver.django.installed import is_configured
+from receiver.django.installed import is_django_app_configured
 from receiver.receipts import eager
 from receiver.receipts.call import INSIDE, Call, name_of
 from receiver.receipts.content import digest_of
@@ -166,7 +166,7 @@ def _source(session: object, function: Callable[..., Any]) -> Source:
 
 @cache
 def _atomic_class() -> Callable[[], Transaction]:
-    if "django.db" not in sys.modules and not is_configured():
+    if "django.db" not in sys.modules and not is_django_app_configured():
         raise RuntimeError(
             'once needs session=... for SQLAlchemy, or a Django project with "receiver.django" in INSTALLED_APPS'
         )

@@ -63,7 +63,10 @@ class Admission:
     @property
     def for_store(self) -> dict[str, Any]:
         """The arguments of a store that makes these checks."""
-        return self._settings.for_store | {"admit": self._admit_events, "earlier_names": lambda: self.earlier_names}
+        return self._settings.store_arguments | {
+            "admit": self._admit_events,
+            "earlier_names": lambda: self.earlier_names,
+        }
 
     async def prepare(self, lane: Lane, subscription: Subscription, binding: Binding | None) -> None:
         """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""

@@ -9,7 +9,7 @@ from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.records.access import sql
 from receiver.records.state import CALL_S
-from receiver.settings import CONNECTIONS_VARIABLE, FEWEST_CONNECTIONS
+from receiver.settings import CONNECTIONS_VARIABLE, MIN_CONNECTIONS
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
@@ -32,9 +32,9 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
     own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL
     own += settings.node_connections
     chosen = settings.max_connections
-    fewest = FEWEST_CONNECTIONS * (2 if settings.embedded else 1)
+    fewest = MIN_CONNECTIONS * (2 if settings.embedded else 1)
     if chosen is not None and chosen < fewest:
-        effect = f"the receiver and its embedded node need {FEWEST_CONNECTIONS} each, so they have up to {fewest}"
+        effect = f"the receiver and its embedded node need {MIN_CONNECTIONS} each, so they have up to {fewest}"
         _log.warning("RECEIVER_MAX_CONNECTIONS is too low", chosen=chosen, effect=effect)
     if todo := advice(limit, own, settings.slots, fewest=fewest, chosen=chosen is not None):
         _log.warning(

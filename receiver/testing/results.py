@@ -20,7 +20,7 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.app.encrypted import plain_payload
 from receiver.app.exactly_once import CELERY
-from receiver.django.config import dsn_of_async_tests, dsn_of_tests, rows_of_tests
+from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.encryption.messages import decrypted
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
@@ -100,7 +100,7 @@ async def apply(
     handler = check_handler(handler)
     separate_loops()
     if dsn is None:
-        dsn = await dsn_of_async_tests()
+        dsn = await get_test_dsn_async()
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
@@ -126,7 +126,7 @@ def apply_sync(
     handler: OnResult, event: Event, *, dsn: str | None = None, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
 ) -> Outcome:
     """`apply` for a test that is not async."""
-    dsn = dsn_of_tests() if dsn is None else dsn
+    dsn = get_test_dsn() if dsn is None else dsn
     return asyncio.run(apply(handler, event, dsn=dsn, name=name, timeout_s=timeout_s))
 
 
@@ -135,14 +135,14 @@ async def submitted(*, dsn: str | None = None) -> list[Submitted]:
 
     The only default of `dsn` is Django's test database. Safe to cancel.
     """
-    async with Lane(DSN.parse(dsn or await dsn_of_async_tests(), source="dsn"), name="receiver-testing") as lane:
+    async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
         return [_submitted(*row) for row in await Rows(lane, {}, CALL_S).fetch(sql(WRITTEN))]
 
 
 def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
     """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
     if dsn is None:
-        return [_submitted(*row) for row in rows_of_tests(WRITTEN)]
+        return [_submitted(*row) for row in query_test_database(WRITTEN)]
     return asyncio.run(submitted(dsn=dsn))
 
 

@@ -26,7 +26,7 @@ from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
 from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
-from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.django.config import get_test_dsn, get_test_dsn_async
 from receiver.django.installed import receiver_name
 from receiver.flows.checks import Checks
 from receiver.handler.adapters import as_handler
@@ -74,7 +74,7 @@ async def run_tasks(
     separate_loops()
     app = as_handler(app)
     app.discover()
-    dsn = dsn or _dsn_in_celery(app) or await dsn_of_async_tests()
+    dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
     events: list[Event] = []
     async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
         while tasks := await _waiting(lane, name or receiver_name(), delayed=not events):
@@ -137,7 +137,7 @@ def run_tasks_sync(
     app = as_handler(app)
     app.discover()  # here, because an import may use Django's ORM
     return asyncio.run(
-        run_tasks(app, dsn=dsn or _dsn_in_celery(app) or dsn_of_tests(), name=name, raise_errors=raise_errors)
+        run_tasks(app, dsn=dsn or _dsn_in_celery(app) or get_test_dsn(), name=name, raise_errors=raise_errors)
     )
 
 

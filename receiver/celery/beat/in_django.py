@@ -19,7 +19,7 @@ from kombu.utils import json
 from receiver.celery.beat.committing import AGAIN_S, Committing
 from receiver.celery.beat.connections import SET_SILENCE
 from receiver.django import outbox
-from receiver.django.installed import alias
+from receiver.django.installed import database_alias
 from receiver.records.beat import entries
 from receiver.records.beat.entries import MOST_ENTRIES
 
@@ -36,9 +36,9 @@ _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 def obstacle(model: Any) -> str | None:
     """Return why the rows of a scheduler's model cannot commit with the outbox, or None."""
     using = router.db_for_write(model)
-    theirs, ours = connections.settings[using], connections.settings[alias()]
+    theirs, ours = connections.settings[using], connections.settings[database_alias()]
     if any(theirs[name] != ours[name] for name in ("ENGINE", "HOST", "PORT", "NAME")):
-        return f"its entries are in DATABASES[{using!r}], but the outbox is in DATABASES[{alias()!r}]"
+        return f"its entries are in DATABASES[{using!r}], but the outbox is in DATABASES[{database_alias()!r}]"
     return None if theirs["AUTOCOMMIT"] else f"DATABASES[{using!r}] has no AUTOCOMMIT"
 
 

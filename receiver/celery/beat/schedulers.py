@@ -14,7 +14,7 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.beat.committing import Committing
 from receiver.celery.beat.in_table import InTable
 from receiver.celery.messages import encrypted
-from receiver.django.installed import APP, is_running
+from receiver.django.installed import RECEIVER_APP, is_django_app_ready
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
 from receiver.records.beat.entries import shown_name
 
@@ -76,8 +76,8 @@ def _mixin_for(scheduler: Any) -> type[Committing]:
             f"--beat cannot commit the state of {name_of(scheduler)} with its tasks; use Celery's default scheduler,"
             f" django-celery-beat or a subclass of one of them, or {_INSTEAD}"
         )
-    if not is_running():
-        raise InvalidConfiguration(f'--beat with django-celery-beat needs "{APP}" in INSTALLED_APPS')
+    if not is_django_app_ready():
+        raise InvalidConfiguration(f'--beat with django-celery-beat needs "{RECEIVER_APP}" in INSTALLED_APPS')
     from receiver.celery.beat import in_django
 
     if reason := in_django.obstacle(scheduler.Model):

@@ -23,7 +23,7 @@ from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
-from receiver.django.installed import alias, django_settings, is_configured
+from receiver.django.installed import database_alias, django_settings, is_django_app_configured
 from receiver.outbox.alone import single_connection
 from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records import control as table
@@ -79,7 +79,7 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
 
 @contextmanager
 def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
-    dsn = _dsn_of_django() if is_configured() else load_dsn(database_variables())
+    dsn = _dsn_of_django() if is_django_app_configured() else load_dsn(database_variables())
     try:
         with single_connection(dsn, autocommit=autocommit, lock_s=_WAIT_S, answer_s=2 * _WAIT_S) as connection:
             yield connection.cursor()
@@ -93,13 +93,13 @@ def _dsn_of_django() -> DSN:
     """This needs only the settings, because a probe may skip `django.setup()`."""
     from django.db import connections
 
-    from receiver.django.config import name_of, with_backend
+    from receiver.django.config import get_database_name, register_database
 
-    database = connections.settings[alias()]
+    database = connections.settings[database_alias()]
     variables = {
         name: str(unless_blank(os.environ, name) or getattr(django_settings(), name, None) or "")
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
     given = Environment(variables).optional_secret(DSN_VARIABLE)
-    dsn = load_dsn(variables | with_backend(database, given))
-    return dsn.with_database(name_of(database))  # a test of Django must not reach the real workers
+    dsn = load_dsn(variables | register_database(database, given))
+    return dsn.with_database(get_database_name(database))  # a test of Django must not reach the real workers

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.alone import own_connections
-from receiver.django.installed import alias, is_configured
+from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.transaction import run_statement
 
@@ -60,7 +60,7 @@ def transaction() -> Iterator[PlainTransaction | SyncTransaction | None]:
             yield outer
         return
     with ExitStack() as stack:
-        if (engine := _engine_of_django(stack) if is_configured() else _own_engine()) is None:
+        if (engine := _engine_of_django(stack) if is_django_app_configured() else _own_engine()) is None:
             yield None
             return
         tx = PlainTransaction(stack.enter_context(engine.begin()))
@@ -83,10 +83,10 @@ def _engine_of_django(stack: ExitStack) -> Engine | None:
     from django.db import connections
     from django.db.transaction import atomic
 
-    connection: Any = connections[alias()]
+    connection: Any = connections[database_alias()]
     if connection.vendor != "mysql":
         return None
-    stack.enter_context(atomic(alias()))
+    stack.enter_context(atomic(database_alias()))
     borrowed = _Borrowed(connection.connection)
     return create_engine("mysql+mysqldb://", module=connection.Database, creator=lambda: borrowed, poolclass=NullPool)
 

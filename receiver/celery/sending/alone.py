@@ -16,7 +16,7 @@ from kombu.exceptions import OperationalError
 from orbit.runtime.settings import SettingsError
 from receiver.celery.database import database_variables
 from receiver.celery.sending import outages
-from receiver.django.installed import alias, is_configured
+from receiver.django.installed import database_alias, is_django_app_configured
 
 if TYPE_CHECKING:
     from receiver.outbox.connections import OwnConnections
@@ -27,7 +27,7 @@ _IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {}
 
 def own_connections() -> OwnConnections:
     """Return the pool of this process, which by itself never waits for the end of an outage. Raises SettingsError."""
-    if is_configured():
+    if is_django_app_configured():
         from receiver.django.sending import DjangoConnections
 
         return DjangoConnections()
@@ -52,12 +52,12 @@ def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
 @contextmanager
 def _for_backend() -> Iterator[None]:
     """Raise ImproperlyConfigured if there is no MySQL, as in tests that have only changed the transport."""
-    if is_configured():
+    if is_django_app_configured():
         from django.db import connections
 
-        if connections[alias()].vendor != "mysql":
+        if connections[database_alias()].vendor != "mysql":
             raise ImproperlyConfigured(
-                f"the result backend needs MySQL in DATABASES[{alias()!r}]. {_IN_TESTS.format('CELERY_RESULT_BACKEND')}"
+                f"the result backend needs MySQL in DATABASES[{database_alias()!r}]. {_IN_TESTS.format('CELERY_RESULT_BACKEND')}"
             )
     try:
         yield

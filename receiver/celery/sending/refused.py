@@ -11,7 +11,7 @@ from kombu.transport.base import Implements
 
 from orbit.runtime.advice import as_typed
 from orbit.sdk.errors import InvalidRequest
-from receiver.django.installed import is_configured
+from receiver.django.installed import is_django_app_configured
 
 _POOL: Final = "start more workers, or restart `receiver work` with another --concurrency"
 _QUEUES: Final = (
@@ -81,5 +81,5 @@ def advising(celery: Any) -> Iterator[None]:
 
 
 def _advice() -> str:
-    name = "CELERY_BROKER_TRANSPORT" if is_configured() else "broker_transport"
+    name = "CELERY_BROKER_TRANSPORT" if is_django_app_configured() else "broker_transport"
     return f'For tests with a broker in memory, add this line to their settings: {name} = "memory"'

@@ -17,7 +17,7 @@ from receiver.celery.messages.conversion import submission
 from receiver.celery.messages.steps import is_successor
 from receiver.celery.sending import alone, blocks, collecting, misspelt, outages, refused
 from receiver.celery.sending.transactional import is_transactional
-from receiver.django.installed import django_settings, is_configured
+from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.origin import ORIGIN
 from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_of
@@ -95,7 +95,7 @@ def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | Non
 def _has_transaction() -> bool:
     if blocks.current() is not None or is_holding() or CURRENT.get() is not None:
         return True
-    if not is_configured():
+    if not is_django_app_configured():
         return False
     from receiver.django.outbox import in_transaction
 
@@ -133,14 +133,14 @@ def _commit_at_once(celery: Any, message: Message) -> None:
 
 def configured_queue() -> str:
     """Return the id of Orbit's queue for this sender, or NO_QUEUE if nothing names it."""
-    return queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None)
+    return queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_django_app_configured() else None)
 
 
 def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:
     """Return the task's row for the outbox, and the statements that store its message if that is large."""
     make_row: Callable[..., dict[str, Any]] = row_of
-    if blocks.current() is None and is_configured():
-        from receiver.django.outbox import row_in_project as make_row
+    if blocks.current() is None and is_django_app_configured():
+        from receiver.django.outbox import build_project_row as make_row
     if not (by_reference or large.is_large(task)):
         return by_payload(make_row(*task), task.key), []
     row = by_payload(make_row(*large.by_reference(task)), task.key)
@@ -178,7 +178,7 @@ def write_row(
     call = CURRENT.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
-    if joins and is_configured():
+    if joins and is_django_app_configured():
         from receiver.django import sending
 
         outages.call(sending.send, row, OperationalError, before)

@@ -14,7 +14,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from receiver.commands.diagnosis.check import Check, State
-from receiver.commands.errors import expected, sentence
+from receiver.commands.errors import expected, explain_error
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
 from receiver.records.access import Rows, if_migrated
@@ -24,7 +24,7 @@ from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
 from receiver.repair.prune.needs import advice_to_grant
 from receiver.restore.fence import CREATE, UNFENCED
-from receiver.settings import DEFAULT_NAME, exposure
+from receiver.settings import DEFAULT_NAME, describe_weak_tls
 from receiver.setup import advice
 from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
 from receiver.setup.probe import Probe
@@ -74,7 +74,7 @@ _UNTRIED: Final = Check(
 
 async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
     """Yield the result of each check. `settings` is None if they are wrong."""
-    if (reason := exposure(dsn)) is not None:
+    if (reason := describe_weak_tls(dsn)) is not None:
         yield Check(State.WARNING, "encryption", reason, "use TLS with ssl_ca")
     # Without valid settings, any queue will do, because nothing is stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
@@ -160,7 +160,7 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
     except BindingRefused as error:
         return Check(State.FAILED, name, error.reason, error.todo)
     except expected() as error:
-        return Check(State.FAILED, name, sentence(error))
+        return Check(State.FAILED, name, explain_error(error))
     if database.unusable is not None:
         return Check(State.WARNING, name, f"{UNNOTICED}, because {database.unusable}", MIGRATE)
     return Check(State.OK, name)

@@ -10,9 +10,9 @@ from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, Datab
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
 from receiver.commands.diagnosis.check import Check, State, check_ignored_settings
-from receiver.commands.errors import sentence
+from receiver.commands.errors import explain_error
 from receiver.config.retention import MESSAGES_VARIABLE
-from receiver.django.installed import is_running
+from receiver.django.installed import is_django_app_ready
 from receiver.records.privileges import breaking_differences, insert_nothing
 from receiver.records.schema import receiver_messages
 from receiver.records.state import CALL_S
@@ -70,14 +70,14 @@ async def _messages_table(lane: Lane) -> Check:
         if error.errno == NO_SUCH_TABLE:
             todo = (
                 "run Django's `migrate`"
-                if is_running()
+                if is_django_app_ready()
                 else "run `receiver init`, or after an upgrade `receiver migrate`"
             )
             return Check(State.FAILED, name, f"the database lacks {table}", todo)
         if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
             todo = await advice_to_grant(lane, "SELECT, INSERT")
             return Check(State.FAILED, name, f"the account lacks SELECT or INSERT on {table}", todo)
-        return Check(State.FAILED, name, sentence(error))
+        return Check(State.FAILED, name, explain_error(error))
     if differences:
         return Check(State.FAILED, name, differences, "change the table back; docs/reference/tables.md describes it")
     return Check(State.OK, name)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.apps import AppConfig, apps
 from django.core import checks
 
-from receiver.django.installed import APP, EMBEDDED_APP
+from receiver.django.installed import EMBEDDED_APP, RECEIVER_APP
 
 NAME: Final = "receiver.django.dashboard"
 
@@ -29,7 +29,7 @@ def missing() -> list[str]:
     """Return a sentence for each app or extra that the pages lack. This imports none of them."""
     found = [
         f'"{NAME}" also needs "{name}" in INSTALLED_APPS.'
-        for name in ("django.contrib.admin", APP)
+        for name in ("django.contrib.admin", RECEIVER_APP)
         if not apps.is_installed(name)
     ]
     extra, modules = ("embedded", ["jinja2", "starlette"]) if apps.is_installed(EMBEDDED_APP) else ("web", ["jinja2"])

@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 
 from orbit.runtime import advice
-from receiver.django.installed import APP, EMBEDDED_APP
+from receiver.django.installed import EMBEDDED_APP, RECEIVER_APP
 
 
 class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
@@ -18,6 +18,6 @@ class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
     def ready(self) -> None:
         """Raise ImproperlyConfigured without the app that has the outbox and the commands."""
-        if not self.apps.is_installed(APP):
-            raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{APP}" in INSTALLED_APPS')
+        if not self.apps.is_installed(RECEIVER_APP):
+            raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{RECEIVER_APP}" in INSTALLED_APPS')
         advice.program, advice.embedded = advice.program or advice.IN_DJANGO, True

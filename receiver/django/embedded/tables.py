@@ -8,7 +8,7 @@ from django.core.management import CommandError
 
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.advice import as_typed
-from receiver.django.installed import alias
+from receiver.django.installed import database_alias
 from receiver.django.under_test import is_under_test
 
 
@@ -18,15 +18,15 @@ def migrate(_apps: Any, editor: Any) -> None:
     A test database gets none. Tests run their tasks without Orbit, and the tables would only slow their start down.
     """
     connection = editor.connection
-    if connection.alias != alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
+    if connection.alias != database_alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
         return
     # Django imports every migration for each `runserver` and each test run, which need none of this.
     from receiver.django.config import project_variables
     from receiver.embedded.child import EmbeddedFailed
     from receiver.embedded.install import install
-    from receiver.settings import WRONG
+    from receiver.settings import SETTINGS_ERRORS
 
     try:
         install(project_variables())
-    except (EmbeddedFailed, DatabaseError, *WRONG) as error:
+    except (EmbeddedFailed, DatabaseError, *SETTINGS_ERRORS) as error:
         raise CommandError(as_typed(str(error))) from None

@@ -17,7 +17,7 @@ from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from orbit.sdk.task_ids import has_orbit_form
-from receiver.explanations import sentence
+from receiver.explanations import explain_error
 from receiver.flows.reading import Flow, Flows
 from receiver.observe.stalls.internal import search_pages
 from receiver.observe.stalls.live import LiveTasks, TooMany, messages_of
@@ -96,7 +96,7 @@ class StallCheck:
         except TimeoutError:
             self._unchecked = "the search for their tasks takes too long"
         except (OrbitError, DatabaseError) as error:
-            self._unchecked = sentence(error)
+            self._unchecked = explain_error(error)
         return Stalls(tuple(stalled), self._unchecked)
 
     async def _open_joins(self) -> dict[Join, datetime]:

@@ -15,7 +15,7 @@ from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
-from receiver.django.installed import HANDLER as DJANGO_HANDLER
+from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.flows.reading import Flows
 from receiver.observe.find import Told
 from receiver.observe.tasks.queues import Kind, Queues
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 3.0
-SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_HANDLER)
+SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_TASK_HANDLER)
 """These run calls of any task, whose name is in a label."""
 RUN: Final = "run:"
 KEY: Final = "key:"

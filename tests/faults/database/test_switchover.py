@@ -77,7 +77,7 @@ async def server_of(lane):
 async def test_connections_that_only_read_follow_an_address_that_moves_late(pair, monkeypatch, asks_itself):
     dsn = pair.dsns["one address"]
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
-    monkeypatch.setattr(alone, "is_configured", lambda: False)  # another test may have set Django up
+    monkeypatch.setattr(alone, "is_django_app_configured", lambda: False)  # another test may have set Django up
     monkeypatch.setattr(hosts, "TRUSTED_S", 0)
     query = f"{WHICH} UNION ALL SELECT NULL FROM DUAL WHERE {IS_READ_ONLY}" if asks_itself else WHICH
     fetch = partial(asyncio.to_thread, alone.fetch, query, {})

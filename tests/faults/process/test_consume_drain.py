@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from receiver.settings import TRANSACTIONS
+from receiver.settings import MAX_TRANSACTIONS
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
 
-HANDLERS = TRANSACTIONS
+HANDLERS = MAX_TRANSACTIONS
 WAITING = 16
 
 

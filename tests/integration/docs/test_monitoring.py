@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from orbit.server.run.monitor import Monitor
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.support.checkout import ROOT
 from tests.support.processes.scraped import Scraped
 from tests.support.receiver.beat_rows import write_lease
@@ -86,7 +86,7 @@ async def test_every_expression_finds_what_it_asks_for(
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
-    await write_lease(receiver.dsns.admin, load_consume(variables).scope)
+    await write_lease(receiver.dsns.admin, load_consume_settings(variables).scope)
     async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(outcome("applied"))

@@ -27,7 +27,7 @@ from receiver.repair.prune.prune import Pruner
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import Run
 from receiver.restore.fence import Fence
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.admission import Refusal
 from receiver.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
@@ -134,7 +134,7 @@ async def test_a_slow_statement_is_the_handlers_failure_also_if_another_server_a
 
 
 async def test_the_fence_pauses_for_a_dump_and_goes_on_after_a_start(receiver):
-    settings = replace(load_consume(variables_without_orbit(receiver.dsns.run)), handler=print)
+    settings = replace(load_consume_settings(variables_without_orbit(receiver.dsns.run)), handler=print)
     running, starting = Fence(settings), Fence(settings)
     async with LanePool(receiver.dsns.run, 2, name="test") as lanes:
         await running.resume(lanes)

@@ -13,7 +13,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk import EventConsumer
 from receiver.consume.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
-from receiver.settings import load
+from receiver.settings import load_settings
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.commands import Commands
@@ -179,7 +179,7 @@ async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everyth
     async with timing_out(20, after=waiting):
         monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
         with pytest.raises(DemoFailed, match="it did not finish within 20 s"):
-            await demo(load(variables), asyncio.Event())
+            await demo(load_settings(variables), asyncio.Event())
 
     assert stops == [5.0]
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
@@ -195,7 +195,7 @@ async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
 
     monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
     with pytest.raises(DemoFailed, match="the event was applied, then applied"):
-        await demo(load(variables), asyncio.Event())
+        await demo(load_settings(variables), asyncio.Event())
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] != ["ACKED"]
 
@@ -213,7 +213,7 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
 
     monkeypatch.setattr("receiver.consume.demo.Demo", Meddled)
     with pytest.raises(DemoFailed, match=r"the view is|the task has no view"):
-        await demo(load(variables), asyncio.Event())
+        await demo(load_settings(variables), asyncio.Event())
 
 
 @pytest.mark.long

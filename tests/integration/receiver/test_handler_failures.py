@@ -16,7 +16,7 @@ from receiver import Receiver
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
@@ -242,7 +242,7 @@ async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monk
     async with Receiver(variables=shop.variables):
         await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})
         discarded, _ = await shop.quarantine(2)
-        settings = load_consume(shop.variables)
+        settings = load_consume_settings(shop.variables)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await client.discard_delivery(discarded["delivery_id"])
         await time_out(500)

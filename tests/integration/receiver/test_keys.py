@@ -13,7 +13,7 @@ from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
 from receiver.records.event_sql import KEY_INDEX, KEYED
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.observe.page.test_views import Scene
 from tests.integration.server.web.pages.test_views import served
@@ -93,7 +93,7 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         assert all(part in task for part in ("&lt;i&gt;Order", "北", "order.pay", why)), task
         assert "<i>" not in found + task
 
-    async with served(node, platform_dsn) as orbit, Scene(load_consume(variables)).served() as inbox:
+    async with served(node, platform_dsn) as orbit, Scene(load_consume_settings(variables)).served() as inbox:
         await search(orbit, "ConnectionError at")
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:

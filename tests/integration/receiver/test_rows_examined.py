@@ -12,7 +12,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient, ReplaySource
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.commands.tail import Tail
 from receiver.handler.call import Handler
 from receiver.inbox.queue import InboxQueue
@@ -22,7 +22,7 @@ from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import Run
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, make_event
 from tests.support.database import admin
 from tests.support.receiver.process import cancelled_task
@@ -58,7 +58,7 @@ async def test_the_cost_follows_the_work(receiver, variables):
     (shown,) = await receiver.sql("SHOW CREATE TABLE receiver_inbox")
     await receiver.sql("DROP TABLE receiver_inbox")
     await receiver.sql(shown["Create Table"])
-    settings, lane = load_consume(variables), receiver.lane()
+    settings, lane = load_consume_settings(variables), receiver.lane()
     queue_id, store = settings.credentials.queue_id, Store(lane, **settings.scope)
     # The last event to arrive has the lowest id, and its result names another task.
     late = make_event({"task_id": "d" * 32}, queue_id=queue_id, task_id=TASK, task_version=2, event_id="0" * 31 + "1")
@@ -84,9 +84,9 @@ async def test_the_cost_follows_the_work(receiver, variables):
             await rebuild(reader, lane, *await reader.scopes())
         assert (await queries.view(TASK))[1:4] == (2, late.event_id, 2)
         async with examined(receiver.dsns.admin, counts, "status"):
-            assert (await collect(settings, None))["stored_last_24_h"] == 2
+            assert (await collect_status(settings, None))["stored_last_24_h"] == 2
         async with examined(receiver.dsns.admin, counts, "tail"):
-            assert [one.event_id for one in (await Tail(queries).next(1))[0]] == [late.event_id]
+            assert [one.event_id for one in (await Tail(queries).poll(1))[0]] == [late.event_id]
         with closing(Index()) as index:
             run = Run(lane, index, settings.scope, name, Handler(nothing))
             await run.read_inbox(await run.begin(), lambda _: None)

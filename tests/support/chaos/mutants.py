@@ -26,7 +26,7 @@ from receiver.inbox.outcome import Applied
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import INSERT_INBOX, SELECT_MANY
 from receiver.inbox.store import Store
-from receiver.settings import load_consume, load_dsn
+from receiver.settings import load_consume_settings, load_dsn
 from receiver.setup import probe
 
 if TYPE_CHECKING:
@@ -231,7 +231,7 @@ def main() -> None:
         case name:
             store = STORES[name]
     vars(consume).update(Store=store)
-    run_consume(load_consume(os.environ))
+    run_consume(load_consume_settings(os.environ))
 
 
 STORES: Final[dict[str, type[HandWritten]]] = {

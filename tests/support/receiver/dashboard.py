@@ -16,7 +16,7 @@ from receiver.dashboard.visit import Connections, Visit
 from receiver.observe.tasks.history import find
 from receiver.observe.tasks.lists import Filter, page_of
 from receiver.observe.tasks.reader import Reader
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import jobs
@@ -60,7 +60,7 @@ class Shown(HTMLParser):
 class Desk:
     def __init__(self, variables, lanes, dsn, broken):
         self.variables, self.lanes, self.dsn, self.broken = variables, lanes, dsn, broken
-        self.settings = load_consume(variables)
+        self.settings = load_consume_settings(variables)
 
     @asynccontextmanager
     async def connect(self):

@@ -25,7 +25,7 @@ from receiver.consume import demo, run
 from receiver.consume.demo import Demo
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import CALL_S, Store
-from receiver.settings import load, load_consume
+from receiver.settings import load_consume_settings, load_settings
 
 _log = get_logger("tests.point")
 
@@ -99,11 +99,11 @@ def main() -> None:
             run.InboxQueue = Deadly
         case "stranger":
             demo.Demo = WithStranger
-            run_demo(load(os.environ))
+            run_demo(load_settings(os.environ))
             return
         case other:
             raise SystemExit(f"no point {other}")
-    run_consume(load_consume(os.environ))
+    run_consume(load_consume_settings(os.environ))
 
 
 run_command(main, drains=True)

@@ -3,8 +3,8 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from receiver.commands.status import collect
-from receiver.settings import load_consume
+from receiver.commands.status import collect_status
+from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows as sql
 from tests.support.receiver import business
 from tests.support.receiver.process import (
@@ -35,7 +35,7 @@ async def orders(dsn):
 
 
 async def problems(variables):
-    return " ".join((await collect(load_consume(variables), None))["problems"])
+    return " ".join((await collect_status(load_consume_settings(variables), None))["problems"])
 
 
 @asynccontextmanager

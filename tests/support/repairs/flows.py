@@ -17,7 +17,7 @@ from orbit.mysql.dsn import DSN
 from orbit.runtime.shutdown import Shutdown
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from receiver.app.worker import working
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver import flow_orders as orders
@@ -84,7 +84,7 @@ class Flows:
 
     @contextmanager
     def working(self):
-        settings = load_consume(self.scene.variables)
+        settings = load_consume_settings(self.scene.variables)
         self.scene.end_claims()
         with self.scene.running(lambda: working(settings.handler, settings, Shutdown(), DEADLINE_S)):
             yield

@@ -2,12 +2,12 @@
 
 import pytest
 
-from receiver.settings import share_of_node
+from receiver.settings import count_node_connections
 from receiver.setup.connections import advice
 
 
 def test_a_higher_limit_takes_nothing_from_the_node_or_the_receiver():
-    shares = [(share_of_node(most), most - share_of_node(most)) for most in range(4, 30)]
+    shares = [(count_node_connections(most), most - count_node_connections(most)) for most in range(4, 30)]
     assert (shares[0], shares[16 - 4]) == ((2, 2), (7, 9))
     for side in zip(*shares, strict=True):
         assert list(side) == sorted(side)

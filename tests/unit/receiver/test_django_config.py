@@ -9,19 +9,19 @@ from django.utils.functional import lazystr
 
 from orbit.mysql.dsn import DSN, SSLMode
 from orbit.runtime.settings import SettingsError
-from receiver.django.config import dsn_of
+from receiver.django.config import build_dsn
 
 PLAIN = {"NAME": "my shop", "USER": "a@b", "PASSWORD": "p/?#%:", "HOST": "db", "PORT": "3307"}
 
 
 def parsed(**options):
-    return DSN.parse(dsn_of({**PLAIN, "OPTIONS": options}))
+    return DSN.parse(build_dsn({**PLAIN, "OPTIONS": options}))
 
 
 def test_account_address_and_zone():
     assert parsed() == DSN((("db", 3307),), "a@b", "p/?#%:", "my shop", time_zone="DEFAULT")
     for host, address in {"": "localhost", "::1": "::1", "/run/my sql.sock": "/run/my sql.sock"}.items():
-        assert DSN.parse(dsn_of(PLAIN | {"HOST": host, "PORT": ""})).hosts == ((address, 3306),)
+        assert DSN.parse(build_dsn(PLAIN | {"HOST": host, "PORT": ""})).hosts == ((address, 3306),)
     assert parsed(init_command="SET sql_mode='TRADITIONAL', time_zone = '+08:00'").time_zone == "+08:00"
 
 
@@ -53,7 +53,7 @@ def test_an_option_file_is_refused_because_it_can_name_another_server():
     ],
 )
 def test_other_forms_that_the_drivers_take_mean_the_same(given):
-    assert DSN.parse(dsn_of(PLAIN | given)) == parsed()
+    assert DSN.parse(build_dsn(PLAIN | given)) == parsed()
 
 
 def test_files_can_be_paths():
@@ -70,4 +70,4 @@ def test_of_two_passwords_that_of_the_driver_counts(monkeypatch, driver, passwor
 @pytest.mark.parametrize(("name", "value"), [("PASSWORD", b"caf\xe9"), ("PORT", "mysql")])
 def test_a_value_that_cannot_be_used_is_named(name, value):
     with pytest.raises(SettingsError, match=f"{name} in DATABASES: must be"):
-        dsn_of(PLAIN | {name: value})
+        build_dsn(PLAIN | {name: value})

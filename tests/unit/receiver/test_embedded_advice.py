@@ -7,7 +7,7 @@ import pytest
 
 from orbit.runtime import advice
 from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
-from receiver.commands.errors import sentence
+from receiver.commands.errors import explain_error
 from receiver.observe.backlog import DISCARDED, Backlog
 from receiver.observe.problems import problems
 from receiver.setup.advice import for_subscription
@@ -23,7 +23,7 @@ ERRORS = [
 
 
 def about_error(error):
-    return f"{sentence(error)} {for_subscription(error)}"
+    return f"{explain_error(error)} {for_subscription(error)}"
 
 
 def about_failures(cause):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from receiver.settings import WRONG, exposure, load, load_consume, load_dsn
+from receiver.settings import SETTINGS_ERRORS, describe_weak_tls, load_consume_settings, load_dsn, load_settings
 
 QUEUE = "a" * 32
 SUBSCRIPTION = "b" * 32
@@ -41,7 +41,7 @@ def variables(tmp_path: Path) -> dict[str, str]:
 
 
 def test_everything_given_is_read(variables: dict[str, str]) -> None:
-    settings = load_consume({**variables, "RECEIVER_NAME": "Other.view_2-x"})
+    settings = load_consume_settings({**variables, "RECEIVER_NAME": "Other.view_2-x"})
     assert settings.consumer_name == "Other.view_2-x"
     assert settings.subscription_id == SUBSCRIPTION
     assert settings.url == "http://127.0.0.1:8080"
@@ -51,11 +51,11 @@ def test_everything_given_is_read(variables: dict[str, str]) -> None:
 
 def test_the_name_has_its_default_and_the_demo_needs_no_subscription(variables: dict[str, str]) -> None:
     del variables["ORBIT_SUBSCRIPTION_ID"]
-    assert load(variables).consumer_name == "task-result-view"
+    assert load_settings(variables).consumer_name == "task-result-view"
 
 
 def test_token_and_queue_of_the_environment_override_the_file(variables: dict[str, str]) -> None:
-    settings = load({**variables, "ORBIT_QUEUE_ID": "c" * 32, "ORBIT_TOKEN": "another-token-0123456789"})
+    settings = load_settings({**variables, "ORBIT_QUEUE_ID": "c" * 32, "ORBIT_TOKEN": "another-token-0123456789"})
     assert settings.credentials.queue_id == "c" * 32
     assert settings.credentials.token.reveal() == "another-token-0123456789"
 
@@ -88,8 +88,8 @@ def test_init_needs_the_database_alone() -> None:
     ],
 )
 def test_a_wrong_variable_is_refused_by_name_and_never_shown(variables: dict[str, str], name: str, value: str) -> None:
-    with pytest.raises(WRONG) as raised:
-        load_consume({**variables, name: value})
+    with pytest.raises(SETTINGS_ERRORS) as raised:
+        load_consume_settings({**variables, name: value})
     text = str(raised.value)
     assert text.startswith(name)
     assert "hidden" not in text
@@ -97,11 +97,11 @@ def test_a_wrong_variable_is_refused_by_name_and_never_shown(variables: dict[str
 
 @pytest.mark.parametrize("name", ["a", "A" * 64, "0.x_y-z", "task-result-view"])
 def test_every_allowed_name_is_accepted_as_it_is(variables: dict[str, str], name: str) -> None:
-    assert load({**variables, "RECEIVER_NAME": name}).consumer_name == name
+    assert load_settings({**variables, "RECEIVER_NAME": name}).consumer_name == name
 
 
 def test_the_repr_hides_password_and_token(variables: dict[str, str]) -> None:
-    text = repr(load_consume(variables))
+    text = repr(load_consume_settings(variables))
     assert "hidden" not in text
     assert SUBSCRIPTION in text
 
@@ -125,7 +125,9 @@ def test_the_repr_hides_password_and_token(variables: dict[str, str]) -> None:
 def test_a_database_beyond_this_machine_is_to_be_reached_over_trusted_tls(
     hosts: str, options: str, says: str | None
 ) -> None:
-    reason = exposure(load_dsn({"ORBIT_RECEIVER_DSN": f"mysql://receiver:hidden-password@{hosts}/inbox{options}"}))
+    reason = describe_weak_tls(
+        load_dsn({"ORBIT_RECEIVER_DSN": f"mysql://receiver:hidden-password@{hosts}/inbox{options}"})
+    )
     if says is None:
         assert reason is None
     else:

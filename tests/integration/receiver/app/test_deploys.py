@@ -8,7 +8,7 @@ from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import OrbitClient
 from receiver import App
 from receiver.app.start import declare_schedules
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message, outcome, until_deliveries
@@ -19,7 +19,7 @@ async def start(variables, **options):
     app = App()
     app.task("sync", **options)(lambda: None)
     with capture_logs() as lines:
-        await declare_schedules(app, load_consume(variables))
+        await declare_schedules(app, load_consume_settings(variables))
     return [line["event"] for line in lines if line["event"].startswith("schedule")]
 
 
@@ -35,7 +35,7 @@ async def test_the_end_of_a_schedule_is_a_warning(variables):
     app = App()
     app.task("sync", cron=None)(lambda: None)
     with capture_logs() as lines:
-        await declare_schedules(app, load_consume(variables))
+        await declare_schedules(app, load_consume_settings(variables))
     assert [line["log_level"] for line in lines if line["event"] == "schedule ended"] == ["warning"]
 
 
@@ -97,5 +97,5 @@ async def test_one_payload_version_keeps_the_schedule_that_another_switches_off(
     app.task("sync", payload_version="v1", every_s=None)(lambda: None)
     async with OrbitClient.from_environment(variables) as client:
         for _ in range(2):
-            await declare_schedules(app, load_consume(variables))
+            await declare_schedules(app, load_consume_settings(variables))
             assert (await client.get_schedule("sync")).task.payload_version == "v2"

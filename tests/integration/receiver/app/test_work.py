@@ -16,7 +16,7 @@ from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import HTTPError, OrbitClient
 from receiver import App
 from receiver.app.worker import working
-from receiver.settings import load
+from receiver.settings import load_settings
 from receiver.testing import run_tasks
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
@@ -180,7 +180,7 @@ async def test_a_blocked_task_holds_up_no_result_and_finishes_after_sigterm(vari
 
 async def test_a_refused_worker_makes_the_receiver_drain(tmp_path, node, platform_dsn, receiver):
     weak = await fresh_credentials(platform_dsn, worker_access=False)
-    settings = load(receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run))
+    settings = load_settings(receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run))
     app, shutdown = App(), Shutdown()
     app.task("any")(lambda: None)
     with pytest.raises(HTTPError, match="PERMISSION_DENIED"):

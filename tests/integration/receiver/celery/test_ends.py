@@ -14,7 +14,7 @@ from receiver.embedded.node import Node
 from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import located
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
@@ -338,7 +338,7 @@ async def buttons(site):
     node = Node(variables, background=False, log_level="WARNING", connections=2)
     try:
         queue_id = await to_thread(node.start, lambda: False)
-        settings = await located(load_consume(variables_for(node, queue_id, variables)))
+        settings = await located(load_consume_settings(variables_for(node, queue_id, variables)))
         async with OrbitClient(settings.url, settings.credentials) as client, Lane(site.dsn, name="page") as lane:
             rows = Quarantine(lane, **settings.scope)
             yield (

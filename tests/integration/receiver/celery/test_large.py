@@ -14,7 +14,7 @@ from receiver.celery import joining
 from receiver.config.retention import Retention
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import located
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
@@ -173,7 +173,7 @@ async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, vari
 
 @pytest.mark.long
 async def test_retention_keeps_a_message_until_no_manual_retry_needs_it(shop, receiver, variables):
-    settings = await located(load_consume(variables | {"RECEIVER_HANDLER": ""}))
+    settings = await located(load_consume_settings(variables | {"RECEIVER_HANDLER": ""}))
     async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
         remover = Remover(client, lanes, settings, Fence(settings).check)
 

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 from unittest.mock import ANY
 
 from receiver.commands.doctor import diagnose
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.inbox.store import Store
-from receiver.settings import load, load_consume
+from receiver.settings import load_consume_settings, load_settings
 from receiver.testing import make_event
 from tests.support.database import admin
 from tests.support.database.admin import session
@@ -29,7 +29,7 @@ async def test_a_receiver_that_can_start_has_no_problems(
     ran: Commands, receiver: Bench, variables: dict[str, str]
 ) -> None:
     assert ("warning", "COMMIT", ANY) in await found(variables)
-    scope = load(variables).scope
+    scope = load_settings(variables).scope
     await Store(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
     answer = await ran.one("doctor", variables=variables)
     code, out = answer[:2]
@@ -133,7 +133,7 @@ async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_
     for state in ("EXPIRED", "ACKED"):
         await admin.sql(platform_dsn, change, state, variables["ORBIT_SUBSCRIPTION_ID"])
 
-    problems = (await collect(load_consume(variables), None))["problems"]
+    problems = (await collect_status(load_consume_settings(variables), None))["problems"]
     warnings = [detail for _, check, detail in await found(variables) if detail and check not in {"COMMIT", "relay"}]
     assert len(problems) == 2
     assert all(warning in problem for warning, problem in zip(warnings, problems, strict=True))

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.sdk import OrbitClient
-from receiver.commands.status import collect
-from receiver.settings import load_consume
+from receiver.commands.status import collect_status
+from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
@@ -238,7 +238,7 @@ async def test_an_older_node_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatc
         return await client.get_subscription("0" * 32)
 
     monkeypatch.setattr(OrbitClient, "list_failures", unknown_path)
-    found = await collect(load_consume(shop.variables), None)
+    found = await collect_status(load_consume_settings(shop.variables), None)
     (problem,) = found["problems"]
     assert (found["failing"], "too old" in found["failing_uncounted"], "too old" in problem) == (1, True, True)
 

@@ -12,7 +12,7 @@ from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
 from receiver.restore.fence import Fence
 from receiver.restore.replay import Selection, replaying
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.admission import Admission
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
@@ -178,7 +178,7 @@ async def test_large_results_survive_an_interruption_and_two_replays_at_once(
     """Together they exceed one answer. The installation has not migrated."""
     monkeypatch.setattr(service, "PAGE", 100)
     await receiver.sql("DROP TABLE receiver_state, receiver_quarantine")
-    settings = load_consume(await join())
+    settings = load_consume_settings(await join())
     tasks = [await cancelled_task(api) for _ in range(7)]
     await mark(platform_dsn, "ACKED", *tasks)
     grow = "UPDATE events SET event = REPLACE(event, '\"state\"', %s) WHERE task_id IN %s AND task_version = 2"

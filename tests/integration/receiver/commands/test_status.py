@@ -10,8 +10,8 @@ import pytest
 
 from orbit.protocol.http.permissions import GRANTED_BY
 from orbit.runtime.monitor import Address, alive, monitoring
-from receiver.commands.status import ask_instance, collect
-from receiver.settings import load_consume
+from receiver.commands.status import collect_status, query_running_receiver
+from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, retry
@@ -44,7 +44,7 @@ async def status(ran: Commands, variables: dict[str, str], *options: str) -> tup
 
 async def test_something_else_at_the_address_is_a_problem() -> None:
     async with monitoring(Address("127.0.0.1", 0), {"/readyz": alive}) as address:
-        assert await ask_instance(address) == f"{address} is not the address of a receiver"
+        assert await query_running_receiver(address) == f"{address} is not the address of a receiver"
 
 
 async def test_it_asks_the_instance_the_database_and_the_platform(
@@ -100,16 +100,16 @@ async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_
 ) -> None:
     monkeypatch.setattr("receiver.observe.backlog.PAGE", 2)
     subscription_id = await subscribe(api, window=3)
-    settings = load_consume(variables | {"ORBIT_SUBSCRIPTION_ID": subscription_id})
+    settings = load_consume_settings(variables | {"ORBIT_SUBSCRIPTION_ID": subscription_id})
     for expected in ((1, None), (2, None), (2, True)):
         await cancelled_task(api)
-        found = await collect(settings, None)
+        found = await collect_status(settings, None)
         assert (found["deliveries_pending"], found.get("deliveries_pending_capped")) == expected
 
     await named_rows(
         platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s", subscription_id
     )
-    found = await collect(settings, None)
+    found = await collect_status(settings, None)
     assert found["deliveries_expired"] == 3
     assert any("No other events are sent" in problem for problem in found["problems"])
 

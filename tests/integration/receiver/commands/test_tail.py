@@ -32,22 +32,22 @@ def numbers(events: list[StoredEvent]) -> list[int]:
 async def test_each_new_event_comes_once_and_too_many_are_admitted(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tail, "PAGE", 4)
+    monkeypatch.setattr(tail, "PAGE_SIZE", 4)
     store = receiver.store()
     source = Tail(Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE))
-    assert await source.next(2) == ([], False)
+    assert await source.poll(2) == ([], False)
     for number in (9, 3, 5):
         await store.apply(an_event(number, version=number, result="large"))
-    events, missed = await source.next(2)
+    events, missed = await source.poll(2)
     assert (numbers(events), missed) == ([9, 3, 5], False)
     assert [one.applied for one in events] == [True, False, False]
     assert "large" not in events[0].event
-    assert await source.next(2) == ([], False)
+    assert await source.poll(2) == ([], False)
     for number in (12, 11, 10, 14, 13):
         await store.apply(an_event(number, version=number))
-    events, missed = await source.next(2)
+    events, missed = await source.poll(2)
     assert (numbers(events), missed) == ([11, 10, 14, 13], True)
-    assert await source.next(2) == ([], False)
+    assert await source.poll(2) == ([], False)
 
 
 async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 from celery import chord
 
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
@@ -83,6 +83,6 @@ async def test_lists_and_the_log_have_the_applications_name_of_a_task(desk):
 async def test_an_applications_own_key_missing_gets_no_advice_about_encryption(desk):
     await desk.send(door=unlock.s("front"))
     async with desk.working():
-        found = await eventually(lambda: collect(desk.settings, None), lambda found: found["failing_by_cause"])
+        found = await eventually(lambda: collect_status(desk.settings, None), lambda found: found["failing_by_cause"])
         for text in (str(found["problems"]), (await desk.open("./")).text):
             assert ("KeyMissing" in text, "RECEIVER_ENCRYPTION_KEYS" in text) == (True, False)

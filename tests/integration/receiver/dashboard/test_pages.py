@@ -8,7 +8,7 @@ from celery import chord
 
 from orbit.sdk import HTTPError
 from orbit.server.records.tables import schedules
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.dashboard import decisions
 from receiver.observe.tasks.state import Place, State
 from tests.support.database.admin import named_rows
@@ -52,7 +52,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert sorted(await desk.listed(limit=3)) == before
         assert (await desk.listed(queue="mail"), await desk.listed(name="shop.charge")) == (["letter"], ["member"])
 
-        first, status = await desk.open("./"), await collect(desk.settings, None)
+        first, status = await desk.open("./"), await collect_status(desk.settings, None)
         assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves the queue mail"
         assert status["unserved_queues"] == ["mail"]
         assert (bool(status["problems"]), "verdict problem" in first.html) == (True, True)

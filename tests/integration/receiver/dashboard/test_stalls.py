@@ -8,7 +8,7 @@ import threading
 import pytest
 from celery import chord, group
 
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.observe.stalls.flows import StallCheck, Stalls
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
@@ -24,7 +24,7 @@ KEYS = "RECEIVER_ENCRYPTION_KEYS"
 
 
 async def status(desk):
-    return await collect(desk.settings, None)
+    return await collect_status(desk.settings, None)
 
 
 async def check(desk, most=2000):

@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.observe.beat import BeatRows
 from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql
@@ -22,7 +22,7 @@ MARKUP = '<img src=x onerror="alert(1)">'
 async def test_a_database_without_the_table_has_nothing_to_report(desk):
     await sql(desk.dsn, "RENAME TABLE receiver_beat TO elsewhere")
     try:
-        status, page = await collect(desk.settings, None), await desk.open("schedules")
+        status, page = await collect_status(desk.settings, None), await desk.open("schedules")
         assert not await BeatRows(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
     finally:
         await sql(desk.dsn, "RENAME TABLE elsewhere TO receiver_beat")
@@ -42,7 +42,7 @@ async def test_only_a_long_gap_or_a_failure_is_a_problem(desk):
     }
     for name, (lease, in_charge, count) in cases.items():
         await write_lease(desk.dsn, desk.settings.scope, **lease)
-        status = await collect(desk.settings, None)
+        status = await collect_status(desk.settings, None)
         assert (status["beat_in_charge"], len(status["problems"])) == (in_charge, count), name
         assert (FAILURE in "".join(status["problems"])) == ("failure" in lease), name
     for href in ("./", "schedules"):
@@ -55,7 +55,7 @@ async def test_the_worker_and_the_last_runs_are_shown(desk, ran):
     await write_entry(desk.dsn, desk.settings.scope, MARKUP, task=MARKUP, schedule=MARKUP)
     await write_entry(desk.dsn, desk.settings.scope, "odd\x1b[2J", error="EncodeError")
 
-    status = await collect(desk.settings, None)
+    status = await collect_status(desk.settings, None)
     assert list(status)[-2:] == ["beat_in_charge", "beat_entries"]
     assert [(one["last_run_at"] and one["last_run_at"][:19], one["error"]) for one in status["beat_entries"]] == [
         ("2026-01-02T03:00:00", None),
@@ -88,11 +88,11 @@ async def test_a_person_can_say_that_nobody_is_expected_any_more(desk, ran):
     await write_entry(desk.dsn, desk.settings.scope, "odd", error="EncodeError")
     await write_lease(desk.dsn, desk.settings.scope)
     assert not await BeatRows(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
-    assert (await collect(desk.settings, None))["beat_in_charge"] == "one@shop"
+    assert (await collect_status(desk.settings, None))["beat_in_charge"] == "one@shop"
 
     await write_lease(desk.dsn, desk.settings.scope, age_s=600)
     assert (await ran.one("dismiss", variables=desk.variables)).out == "dismissed=1\n"
-    status = await collect(desk.settings, None)
+    status = await collect_status(desk.settings, None)
     assert (status["verdict"], "beat_entries" in status) == ("Everything works", False)
 
 

@@ -4,11 +4,11 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient
-from receiver.commands.status import collect
+from receiver.commands.status import collect_status
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.excused import read_excuses
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
@@ -46,7 +46,7 @@ async def discard(receiver, platform_dsn, settings, first, end):
 
 @pytest.mark.long
 async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn):
-    settings, lane = load_consume(variables), receiver.lane()
+    settings, lane = load_consume_settings(variables), receiver.lane()
     quarantine, ids = Quarantine(lane, **settings.scope), [new_id() for _ in range(300)]
     await quarantine.keep(conflict(1))
     calls = {
@@ -57,7 +57,7 @@ async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn)
         "search": lambda: quarantine.about(ids[0], "order-1"),
         "list": quarantine.entries,
         "refusing": lambda: quarantine.keep(conflict(len(counted) + 2)),
-        "status": lambda: collect(settings, None),
+        "status": lambda: collect_status(settings, None),
     }
     counted = []
     for first, end in zip((0, *SIZES), SIZES, strict=False):
@@ -67,7 +67,7 @@ async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn)
             async with examined(receiver.dsns.admin, counts, name, (" receiver_quarantine",)):
                 await call()
         async with examined(platform_dsn, counts, "status in Orbit", (" deliveries",)):
-            assert (await collect(settings, None))["quarantined"] == len(counted) + 2
+            assert (await collect_status(settings, None))["quarantined"] == len(counted) + 2
         counted.append(counts)
     print(counted)
     small, large = counted

@@ -11,7 +11,7 @@ from orbit.sdk import OrbitClient
 from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.integration.receiver.commands.test_failures import shop  # noqa: F401 - a fixture
 from tests.support.database.admin import named_rows
 from tests.support.database.dump import dump, restore
@@ -46,7 +46,7 @@ class Page:
 
 @pytest.fixture
 async def page(shop):
-    settings = load_consume(shop.variables)
+    settings = load_consume_settings(shop.variables)
     async with OrbitClient.from_environment(shop.variables) as client, LanePool(settings.dsn, 2, name="page") as lanes:
         yield Page(client, settings.subscription_id, Quarantine(lanes, **settings.scope))
 

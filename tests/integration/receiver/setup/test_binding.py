@@ -17,7 +17,7 @@ from orbit.server.services.access import not_found
 from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
 from receiver.commands.doctor import diagnose
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.binding import REBIND, bind
 from receiver.setup.install import init
 from tests.support.database import admin
@@ -116,7 +116,7 @@ async def test_doctor_keeps_the_whole_advice_apart_from_the_reason(variables):
 
 
 async def test_of_receivers_that_all_saw_a_free_subscription_one_database_wins(variables, receiver, staging):
-    settings = load_consume(variables)
+    settings = load_consume_settings(variables)
     lanes = [Lane(dsn) for dsn in (receiver.dsns.run, staging.run) * 2]
     async with OrbitClient(settings.url, settings.credentials) as client:
         free = await client.get_subscription(settings.subscription_id)
@@ -142,7 +142,7 @@ async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, ap
 async def test_a_start_waits_for_a_first_binding_whose_commit_hangs(variables, receiver, api):
     async with admin.session(receiver.dsns.admin) as first:
         await first.sql("BEGIN")
-        row = (*load_consume(variables).scope.values(), "a" * 32)
+        row = (*load_consume_settings(variables).scope.values(), "a" * 32)
         await first.sql("INSERT INTO receiver_state VALUES (%s, %s, 'database_id', %s, NOW())", *row)
         async with ReceiverProcess("consume", variables=variables) as process:
             await process.logged(lambda line: line.get("errno") == 1205)

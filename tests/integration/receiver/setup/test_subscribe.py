@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
 from receiver import Receiver
-from receiver.settings import DEFAULT_NAME, load, load_consume
+from receiver.settings import DEFAULT_NAME, load_consume_settings, load_settings
 from receiver.setup.subscribe import located, subscribe
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import Commands
@@ -89,11 +89,11 @@ def unset(variables):
 
 
 async def made_for(variables, name="task-result-view"):
-    return (await subscribe(load(variables | {"RECEIVER_NAME": name}))).subscription_id
+    return (await subscribe(load_settings(variables | {"RECEIVER_NAME": name}))).subscription_id
 
 
 async def found_for(variables, name="task-result-view"):
-    return (await located(load_consume(variables | {"RECEIVER_NAME": name}))).subscription_id
+    return (await located(load_consume_settings(variables | {"RECEIVER_NAME": name}))).subscription_id
 
 
 async def test_each_name_finds_its_own_subscription_and_a_mistyped_one_none(unset, api):

@@ -20,7 +20,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver import Router
 from receiver.django import outbox
-from receiver.django.config import dsn_of_tests
+from receiver.django.config import get_test_dsn
 from receiver.handler.call import Handler
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.calls import Calls
@@ -61,7 +61,7 @@ def run(function):
 
 def failure_of(handler):
     """What a receiver would report. `apply` only raises the handler's own exception."""
-    dsn, event = DSN.parse(dsn_of_tests()), make_event()
+    dsn, event = DSN.parse(get_test_dsn()), make_event()
 
     async def store():
         async with Lane(dsn, name="checks") as lane:
@@ -237,7 +237,7 @@ class Handlers(TransactionTestCase):
                 inbox = Store(lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler))
                 await inbox.apply_group(events, deadline, Calls(inbox.on_result, deadline))
 
-        dsn = DSN.parse(dsn_of_tests())
+        dsn = DSN.parse(get_test_dsn())
         with patch.multiple(transaction.Atomic, __enter__=entered, __exit__=left), self.assertLogs("receiver", "ERROR"):
             asyncio.run(store(dsn, "a", "b"))
             assert len({thread for _, thread in seen}) == 1

@@ -285,5 +285,5 @@ class Reading(TransactionTestCase):
             work.echo.enqueue()
         run_tasks_sync(app)
         wanted = {"name": "task-result-view", "key": self.result.id, "handler": "x"}
-        plan = execute(f"EXPLAIN FORMAT=TRADITIONAL {task_results._READ}", **wanted)
+        plan = execute(f"EXPLAIN FORMAT=TRADITIONAL {task_results._RESULT_QUERY}", **wanted)
         self.assertEqual([(row["key"], row["rows"]) for row in plan], [("PRIMARY", 1)] * 3)

@@ -14,14 +14,16 @@ from receiver.celery.database import from_celery
 from receiver.celery.sending.misspelt import ignored_in
 from receiver.celery.worker.tasks import Tasks
 from receiver.config.url import dsn_of_url
-from receiver.settings import DSN_VARIABLE, WRONG
+from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS
 
 SHOP = "mysql+pymysql://shop:hunter2@db/shop"
 
 
 @pytest.fixture
 def make_app(monkeypatch):
-    monkeypatch.setattr("receiver.celery.database.is_configured", lambda: False)  # other tests may have loaded Django
+    monkeypatch.setattr(
+        "receiver.celery.database.is_django_app_configured", lambda: False
+    )  # other tests may have loaded Django
     with ExitStack() as stack:
 
         def make(name, namespace=None, **settings):
@@ -74,7 +76,7 @@ def test_options_mean_what_they_mean_to_the_driver(url, dsn):
 )
 def test_what_cannot_be_honoured_is_refused_without_the_password(make_app, url, reason):
     make_app("shop", receiver_database_url=url)
-    with pytest.raises(WRONG, match=f"^receiver_database_url: .*{reason}") as raised:
+    with pytest.raises(SETTINGS_ERRORS, match=f"^receiver_database_url: .*{reason}") as raised:
         from_celery({})
     assert "hunter2" not in f"{raised.value} {raised.value.__context__}"
 
@@ -83,7 +85,7 @@ def test_the_variable_can_give_another_account_but_not_another_database(make_app
     make_app("shop", "CELERY", CELERY_RECEIVER_DATABASE_URL=SHOP)
     assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
     assert from_celery({DSN_VARIABLE: "mysql://owner@db/shop"}) == {}
-    with pytest.raises(WRONG, match="is not the database in Celery's setting"):
+    with pytest.raises(SETTINGS_ERRORS, match="is not the database in Celery's setting"):
         from_celery({DSN_VARIABLE: "mysql://shop@db/other"})
 
 
@@ -111,7 +113,7 @@ def test_transport_options_that_celery_does_not_read_are_reported(make_app, name
 
 def test_a_transport_that_celery_does_not_read_is_refused_with_a_name_that_it_reads(make_app):
     settings = {"BROKER_URL": "memory://", "CELERY_BROKER_TRANSPORT": TRANSPORT}
-    with pytest.raises(WRONG, match="name it BROKER_TRANSPORT"):
+    with pytest.raises(SETTINGS_ERRORS, match="name it BROKER_TRANSPORT"):
         Tasks(SimpleNamespace(celery=make_app("shop", **settings)))
     assert has_transport(make_app("shop", **settings, BROKER_TRANSPORT=TRANSPORT))
 
@@ -125,7 +127,7 @@ def test_the_apps_of_a_process_must_agree(make_app):
     make_app("shop", receiver_database_url=SHOP)
     make_app("mail", receiver_database_url=SHOP.replace("pymysql", "aiomysql"))
     other = make_app("other", receiver_database_url=f"{SHOP}2")
-    with pytest.raises(WRONG, match=r"differs between the Celery apps .*other"):
+    with pytest.raises(SETTINGS_ERRORS, match=r"differs between the Celery apps .*other"):
         from_celery({})
     other.close()
     assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}

@@ -11,7 +11,7 @@ from orbit.runtime.extras import load
 from receiver.cli import main
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.reading import TAIL_MAX
-from receiver.commands.tail import PAGE
+from receiver.commands.tail import PAGE_SIZE
 from tests.support.checkout import ROOT
 
 LARGE = {"sqlalchemy", "aiomysql", "httpx", "websockets", "prometheus_client", "orbit.sdk", "receiver.commands"}
@@ -123,4 +123,4 @@ def test_the_work_of_a_command_takes_exactly_its_options(command):
 
 
 def test_tail_offers_as_many_earlier_events_as_it_reads():
-    assert TAIL_MAX == PAGE
+    assert TAIL_MAX == PAGE_SIZE

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
-from receiver.commands.ignored import doubt_about_retention
-from receiver.settings import load_consume, wrong
+from receiver.commands.ignored import describe_ambiguous_retention
+from receiver.settings import find_wrong_settings, load_consume_settings
 
 VARIABLES = {
     "ORBIT_URL": "http://127.0.0.1:1",
@@ -33,7 +33,7 @@ DAY_S = 86_400
     ],
 )
 def test_the_retention_follows_the_setting_and_otherwise_the_mode(text, embedded, seconds):
-    settings = replace(load_consume(VARIABLES | {"RECEIVER_RETENTION": text}), embedded=embedded)
+    settings = replace(load_consume_settings(VARIABLES | {"RECEIVER_RETENTION": text}), embedded=embedded)
     assert settings.retention == (seconds and tuple(timedelta(seconds=one) for one in seconds))
 
 
@@ -43,13 +43,13 @@ def test_the_retention_follows_the_setting_and_otherwise_the_mode(text, embedded
 def test_a_doubtful_setting_is_refused(text):
     variables = VARIABLES | {"RECEIVER_RETENTION": text}
     with pytest.raises(SettingsError, match="RECEIVER_RETENTION") as caught:
-        load_consume(variables)
-    assert list(wrong(variables)) == [str(caught.value)]
+        load_consume_settings(variables)
+    assert list(find_wrong_settings(variables)) == [str(caught.value)]
 
 
 def doubt(text):
     variables = VARIABLES | {"RECEIVER_RETENTION": text}
-    return doubt_about_retention(variables, load_consume(variables).retention)
+    return describe_ambiguous_retention(variables, load_consume_settings(variables).retention)
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_a_clear_setting_gets_no_warning(text):
 @given(st.integers(1000, 36_500 * DAY_S * 1000))
 def test_a_timedelta_of_django_keeps_its_length_and_gets_no_warning(milliseconds):
     text = spelled_out(length := timedelta(milliseconds=milliseconds))
-    assert load_consume(VARIABLES | {"RECEIVER_RETENTION": text}).retention == (length, length)
+    assert load_consume_settings(VARIABLES | {"RECEIVER_RETENTION": text}).retention == (length, length)
     assert doubt(text) is None
 
 
@@ -103,12 +103,14 @@ def test_a_timedelta_beyond_the_limits_is_told_them(length):
 )
 def test_only_their_own_setting_keeps_messages_for_less_than_35_days(of_tasks, of_messages, embedded, days):
     variables = VARIABLES | {"RECEIVER_RETENTION": of_tasks, "RECEIVER_MESSAGE_RETENTION": of_messages}
-    assert replace(load_consume(variables), embedded=embedded).message_retention == (days and timedelta(days=days))
+    assert replace(load_consume_settings(variables), embedded=embedded).message_retention == (
+        days and timedelta(days=days)
+    )
 
 
 @pytest.mark.parametrize("text", ["35", "6m", "0d", "1 month", "7d,30d", "7d,failed=30d"])
 def test_a_doubtful_period_for_messages_is_refused(text):
     variables = VARIABLES | {"RECEIVER_MESSAGE_RETENTION": text}
     with pytest.raises(SettingsError, match="RECEIVER_MESSAGE_RETENTION") as caught:
-        load_consume(variables)
-    assert list(wrong(variables)) == [str(caught.value)]
+        load_consume_settings(variables)
+    assert list(find_wrong_settings(variables)) == [str(caught.value)]

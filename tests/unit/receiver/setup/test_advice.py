@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
-from receiver.settings import wrong
+from receiver.settings import find_wrong_settings
 from receiver.setup.advice import for_problem, for_subscription, too_much
 
 
@@ -26,7 +26,9 @@ def test_every_setting_of_the_server_has_its_own_advice() -> None:
     ],
 )
 def test_each_wrong_variable_gets_its_own_advice(variable, advice) -> None:
-    (todo,) = (todo for message, todo in wrong({variable: "no such thing"}).items() if variable in message)
+    (todo,) = (
+        todo for message, todo in find_wrong_settings({variable: "no such thing"}).items() if variable in message
+    )
     assert advice in todo
 
 

@@ -10,7 +10,7 @@ from receiver.config.retention import Retention
 from receiver.repair.prune.removal import BATCH_BYTES
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import located
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
@@ -39,7 +39,7 @@ async def remove(request, tmp_path, node, credentials, receiver):
         assert answer.code == 0, answer
 
     async def retention():
-        settings = await located(load_consume(variables))
+        settings = await located(load_consume_settings(variables))
         async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
             days = Retention(finished=timedelta(days=2), failed=timedelta(days=2))
             await Remover(client, lanes, settings, Fence(settings).check).run_once(days)

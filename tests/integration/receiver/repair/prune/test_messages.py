@@ -15,7 +15,7 @@ from receiver.repair.prune import messages
 from receiver.repair.prune.messages import BATCH, OldMessages
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
@@ -89,7 +89,7 @@ async def test_a_short_period_for_tasks_removes_no_young_message(receiver, varia
 async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_needs_it(receiver, variables):
     async def remove_as_worker(**chosen):
         given = {"ORBIT_RECEIVER_DSN": run.render(), "RECEIVER_RETENTION": "7d"} | chosen
-        settings = load_consume(variables | given)
+        settings = load_consume_settings(variables | given)
         async with OrbitClient.from_environment(variables) as client, LanePool(run, 2, name="test") as lanes:
             await Remover(client, lanes, settings, Fence(settings).check).remove_messages()
 

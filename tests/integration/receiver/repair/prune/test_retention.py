@@ -20,7 +20,7 @@ from receiver.repair.prune.needs import lacks
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
 from receiver.restore.loss import LossCheck
-from receiver.settings import load_consume
+from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import located
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
@@ -112,7 +112,7 @@ async def working(variables):
 @pytest.fixture
 async def site(variables, shop, platform_dsn):  # noqa: F811
     async with working(variables):
-        settings = await located(load_consume(variables))
+        settings = await located(load_consume_settings(variables))
         async with (
             OrbitClient(settings.url, settings.credentials) as client,
             LanePool(settings.dsn, 4, name="test") as lanes,
@@ -382,7 +382,7 @@ async def test_an_older_node_is_named(variables, monkeypatch):
     async def unknown_route(_queue_id):
         raise HTTPError(status=404, code="NOT_FOUND")
 
-    settings = load_consume(variables)
+    settings = load_consume_settings(variables)
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name="test") as lane:
         assert await lacks(client, lane) == []
         monkeypatch.setattr(client, "get_removal", unknown_route)
