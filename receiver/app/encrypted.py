@@ -27,7 +27,7 @@ from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.submission import json_of
 from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.encryption.cipher import Damaged, decrypt, digests_of, encrypt, key_id_of
+from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.end import End, result_with
 from receiver.handler.secrecy import Secrecy, within
@@ -78,7 +78,7 @@ class KeyedHandlers:
 def submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
     """Return the payload and the options that are stored. Raises InvalidRequest and InvalidConfiguration."""
     text = _canonical(payload)
-    labels = {**(options.get("labels") or {}), DIGEST_LABEL: digests_of(key, arguments_in(name, text))}
+    labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, arguments_in(name, text))}
     return _stored(encrypt(text), options | {"labels": labels})
 
 

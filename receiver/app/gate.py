@@ -13,7 +13,7 @@ from orbit.sdk.runner.service import registry_of
 from receiver.app import exactly_once
 from receiver.flows.end import has_only_states
 from receiver.outbox.revoked import Lookup
-from receiver.records.revocations.rows import REVOKED, target
+from receiver.records.revocations.rows import REVOKED, make_target
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,7 +43,7 @@ class AppGate:
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> Lookup | None:
         """Return what can revoke a task."""
-        return Lookup(key, (target("key", key),), reach_s=0) if key else None
+        return Lookup(key, (make_target("key", key),), reach_s=0) if key else None
 
     async def check(self, task: AssignedTask) -> Word | None:
         """Withdraw a revoked task. Safe to cancel."""

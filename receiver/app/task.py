@@ -24,7 +24,7 @@ from receiver.app.signatures import (
     result_readers,
     with_result,
 )
-from receiver.encryption.keys import configured_keys, is_wanted
+from receiver.encryption.keys import configured_keys, should_encrypt
 from receiver.flows.end import without_end
 from receiver.handler.router import STATES
 from receiver.handler.secrecy import has_decrypted
@@ -93,7 +93,7 @@ class Task(Generic[T, R, F]):
         self._check_exactly_once(options)
         self._encrypted = options.get("encrypted")
         if self._encrypted is not None:
-            is_wanted(name, self._encrypted)  # only for its check
+            should_encrypt(name, self._encrypted)  # only for its check
         self._schedule = schedule_of(name, self._typed, options)
         if self._schedule and options.get("payload", UNSET) is None:
             self._schedule |= marking_none(self._typed, cast("Options", self._schedule))
@@ -103,7 +103,7 @@ class Task(Generic[T, R, F]):
     @property
     def schedule(self) -> dict[str, Any] | None:
         """The keyword arguments of `OrbitClient.schedule`, or None without a schedule. Raises InvalidConfiguration."""
-        is_encrypted = self._schedule is not None and is_wanted(self.name, self._encrypted)
+        is_encrypted = self._schedule is not None and should_encrypt(self.name, self._encrypted)
         return encrypted.schedule(self._schedule) if self._schedule and is_encrypted else self._schedule
 
     @schedule.setter
@@ -211,7 +211,7 @@ class Task(Generic[T, R, F]):
             payload = None
         check_payload(self.name, self._typed, payload)
         self._check_exactly_once(options)
-        is_encrypted = is_wanted(self.name, self._encrypted) or self._inherits_encryption(key)
+        is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(key)
         key = key_for(self.name) if key is None else key
         typed = self._typed
         if is_encrypted:

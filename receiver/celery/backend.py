@@ -27,7 +27,7 @@ from receiver.celery.apps import celery_apps, has_transport
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MESSAGE_BYTES
 from receiver.celery.results import bulk, chords, contents, members
-from receiver.celery.results.waiting import Wait
+from receiver.celery.results.waiting import WaitHint
 from receiver.celery.sending import alone, collecting
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.flows.end import State
@@ -63,7 +63,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         super().__init__(*arguments, **options)
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_OPEN_CHORDS_MOST)
         """For each chord that is being sent, how to write its size."""
-        errbacks.intercept(self)
+        errbacks.intercept_inline_errbacks(self)
         bulk.install()
 
     def as_uri(self, include_password: bool = False) -> str:
@@ -75,8 +75,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
         """
-        is_unseen = getattr(request, "is_eager", False) and awaiting.APPLIED.get() is None
-        if is_unseen and awaiting.is_unstarted(result) and has_transport(self.app):
+        is_unseen = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
+        if is_unseen and awaiting.is_unstarted_coroutine(result) and has_transport(self.app):
             result.close()
             raise EncodeError(_IMPORTED_TOO_LATE.format(request.task))
         _note_end(task_id)
@@ -103,7 +103,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
         if collector is not None and collector.celery_id == task_id and isinstance(exc, BaseException):
             collector.error = exc
-        members.fail_unreached(self.app, getattr(request, "chain", None))
+        members.fail_unreached_steps(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
         """See `mark_as_done`."""
@@ -119,7 +119,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         if getattr(request, "chain", None):
             only_chords = {"store_result": False, "call_errbacks": False, "state": states.REVOKED}
             super().mark_as_failure(task_id, TaskRevokedError(reason), request=request, **only_chords)
-            members.fail_unreached(self.app, request.chain)
+            members.fail_unreached_steps(self.app, request.chain)
 
     def _store_result(
         self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object
@@ -157,7 +157,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             )
         is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
         secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
-        content = contents.content_of(serialized, is_encrypted=encrypted.is_state_encrypted())
+        content = contents.encode_content(serialized, is_encrypted=encrypted.is_state_encrypted())
         return State(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 
     def meta_from_decoded(self, meta: dict[str, Any]) -> dict[str, Any]:
@@ -192,7 +192,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         result_id = stored_id(task_id)
         if content := _collected(result_id):
             return self.meta_in(content)
-        if content := bulk.content_of(result_id):
+        if content := bulk.read_content(result_id):
             return self.meta_in(_whole(result_id, content))
         return {"status": states.PENDING, "result": None}
 
@@ -214,10 +214,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         Otherwise, the timing would decide whether a chord raises the exception of its member, or a ChordError.
         """
-        wait = Wait()
+        wait = WaitHint()
 
         def after_miss() -> None:
-            wait.announce([stored_id(task_id)])
+            wait.write_once([stored_id(task_id)])
             if on_interval is not None:
                 on_interval()
 
@@ -241,7 +241,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """Yield each of these tasks once it is ready. Raises Celery's TimeoutError."""
         waiting = {stored_id(one): one for one in task_ids}
         deadline, rounds = time.monotonic() + (math.inf if timeout is None else timeout), 0
-        wait = Wait()
+        wait = WaitHint()
         while True:
             for result_id, content in self.read(results.READ_READY, list(waiting), states=tuple(READY_STATES)):
                 meta = self.meta_in(content)
@@ -252,14 +252,14 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 return
             if (left_s := deadline - time.monotonic()) <= 0:
                 raise self.TimeoutError(f"Operation timed out ({timeout})")
-            wait.announce(waiting)
+            wait.write_once(waiting)
             if on_interval is not None:
                 on_interval()
             time.sleep(min(0.5 if interval is None else interval, left_s))
 
     def read(self, query: str, ids: Sequence[str], **more: object) -> Iterator[tuple[str, str]]:
         """Yield the stored ids that a query of `results` finds, with their whole contents. Not for applications."""
-        for result_id, content in bulk.read(query, ids, **more):
+        for result_id, content in bulk.read_in_batches(query, ids, **more):
             yield result_id, _whole(result_id, content)
 
     def meta_in(self, content: str) -> dict[str, Any]:
@@ -271,26 +271,26 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         result_id, collector = stored_id(task_id), collecting.current()
         if collector is not None and result_id in collector.states:
             collector.states[result_id] = msgspec.structs.replace(collector.states[result_id], expires_s=0)
-        alone.commit(None, [results.forget(result_id, results.TASK)])
+        alone.commit(None, [results.forget(result_id, results.TASK_PART)])
 
     def _save_group(self, group_id: str, result: Any) -> Any:
-        content = contents.content_of(self.encode({"result": result.as_tuple()}))
+        content = contents.encode_content(self.encode({"result": result.as_tuple()}))
         alone.commit(None, results.write_group(stored_id(group_id), content, self._expires_s))
         return result
 
     def _restore_group(self, group_id: str) -> dict[str, Any] | None:
-        for _, content in self.read(results.READ, [stored_id(group_id)], part=results.GROUP):
-            return {"result": result_from_tuple(self.decode(contents.serialized_in(content))["result"], self.app)}
+        for _, content in self.read(results.READ, [stored_id(group_id)], part=results.GROUP_PART):
+            return {"result": result_from_tuple(self.decode(contents.decode_content(content))["result"], self.app)}
         return None
 
     def _delete_group(self, group_id: str) -> None:
-        alone.commit(None, [results.forget(stored_id(group_id), results.GROUP)])
+        alone.commit(None, [results.forget(stored_id(group_id), results.GROUP_PART)])
 
     def apply_chord(self, header_result_args: Sequence[Any], body: Any, **options: Any) -> None:
         """Write the chord's join, before any member is sent. With another transport, as in tests, Celery polls."""
         if self.app in celery_apps():
             group_id, header = header_result_args[:2]
-            self._open_chords[group_id] = chords.begin(self.app, group_id, header, body)
+            self._open_chords[group_id] = chords.begin_chord(self.app, group_id, header, body)
         else:
             super().apply_chord(header_result_args, body, **options)
 
@@ -319,7 +319,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             if (succeeded and lacks_value) or lacks_failure:
                 row = self._row(request.id, self.encode_result(result, state), state, None, request)
                 collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
-            members.report(collector, request, succeeded=succeeded)
+            members.report_member(collector, request, succeeded=succeeded)
 
 
 def _note_end(task_id: str, *, failed: bool = False) -> None:
@@ -337,14 +337,14 @@ def _collected(result_id: str) -> str | None:
 def _serialized_in(content: str) -> bytes | str:
     if contents.has_ciphertext(content):
         note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
-    return contents.serialized_in(content)
+    return contents.decode_content(content)
 
 
 def _whole(result_id: str, content: str) -> str:
-    if not (parts := results.parts_in(content)):
+    if not (parts := results.referenced_parts(content)):
         return content
     rows = alone.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})
-    if (whole := results.joined(content, [piece for (piece,) in rows])) is None:
+    if (whole := results.join_pieces(content, [piece for (piece,) in rows])) is None:
         raise BackendError(f"the large result of {result_id} is missing in receiver_results, as after a restore")
     return whole
 

@@ -50,9 +50,9 @@ class CeleryExtension(Extension):
     def add_tasks(self, app: App) -> None:
         """Add Celery's tasks, queues and result functions."""
         if app.celery is not None:
-            from receiver.celery.worker.tasks import tasks_of
+            from receiver.celery.worker.tasks import registrar_for
 
-            tasks_of(app).add_new()
+            registrar_for(app).add_new()
 
     def permissions(self, app: App) -> Collection[Permission]:
         """A retry cancels the task that it replaces."""

@@ -57,7 +57,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         elif is_broadcast and exchange.endswith(_MAILBOX):
             from receiver.celery.control import client  # most senders never need it
 
-            client.publish(celery, exchange, message)
+            client.publish_command(celery, exchange, message)
         elif message["headers"].get("task") is None:
             raise NotOffered(f"the outbox only takes tasks, with task_protocol=2. {own_queues.advice(celery)}")
         elif is_broadcast:
@@ -79,7 +79,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 
-            separate.warn_of_workers()
+            separate.warn_about_duplicate_entry()
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""
@@ -97,7 +97,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
     def _size(self, queue: str) -> int:
         from receiver.celery.control import counting
 
-        return counting.count(queue)
+        return counting.count_waiting_tasks(queue)
 
     def basic_consume(self, queue: str, *arguments: object, **options: object) -> None:
         """Begin to collect the replies to a remote command. Any other queue raises NotOffered."""

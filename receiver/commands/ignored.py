@@ -9,7 +9,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment
 from orbit.terminal.durations import doubt_about, spelled_out
 from receiver.app.misspelt import find_ignored
-from receiver.config.retention import RETENTION_VARIABLE, times_in
+from receiver.config.retention import RETENTION_VARIABLE, split_durations
 from receiver.django.installed import django_settings, is_django_app_ready
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retent
     finished, failed = map(spelled_out, retention)
     effect = f"tasks are removed after {finished}" + ("" if failed == finished else f", and failed ones after {failed}")
     if text := Environment(variables).optional(RETENTION_VARIABLE):
-        doubt = next(filter(None, map(doubt_about, times_in(text))), None)
+        doubt = next(filter(None, map(doubt_about, split_durations(text))), None)
         forms = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
         return doubt and f"{RETENTION_VARIABLE}: {doubt}, so {effect}. {forms}"
     # In other settings of Django, None often means "for ever".

@@ -30,7 +30,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
         _embed(switch=switch)
     elif separate:
         with errors_end_the_command():
-            install.leave(os.environ)
+            install.forget_embedded(os.environ)
         write_lines("embedded=false")
         say("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
     elif subscribing:
@@ -44,7 +44,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
 
 
 def _embed(*, switch: bool) -> None:
-    read_settings(install.refuse_url)
+    read_settings(install.refuse_separate_url)
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)
     run(_create_or_migrate(dsn))

@@ -21,7 +21,7 @@ def migrate(*, check: bool) -> None:
         say(f"{'missing' if check else 'done'}: {step.effect}")
     if not (check and steps):
         with errors_end_the_command():
-            if embedded.recorded_queue(os.environ) is not None:
+            if embedded.read_embedded_queue_id(os.environ) is not None:
                 embedded.migrate(os.environ, check=check)
                 say("the tables of the embedded Orbit have its version")
     if not steps:

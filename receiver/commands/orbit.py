@@ -14,9 +14,9 @@ from orbit.runtime.logs import configured_level, log_info_as_debug
 from orbit.runtime.process.lifetime import received
 from orbit.runtime.settings import SettingsError
 from receiver.django.installed import has_embedded_app
-from receiver.embedded.access import is_embedded, variables_for
+from receiver.embedded.access import is_embedded, variables_for_node
 from receiver.embedded.child import GivenUp
-from receiver.embedded.node import Node
+from receiver.embedded.node import EmbeddedNode
 from receiver.settings import count_node_connections, load_max_connections
 
 if TYPE_CHECKING:
@@ -44,18 +44,18 @@ async def find_orbit_variables() -> Mapping[str, str]:
 
 def _variables(context: click.Context | None) -> Mapping[str, str]:
     started = None if context is None else _start(context)
-    return os.environ if started is None else variables_for(*started, os.environ)
+    return os.environ if started is None else variables_for_node(*started, os.environ)
 
 
 @cache
-def _start(context: click.Context) -> tuple[Node, str] | None:
+def _start(context: click.Context) -> tuple[EmbeddedNode, str] | None:
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
     advice.embedded = True
     is_service = context.command.name in SERVICES
     level = configured_level() if is_service else "WARNING"
     log_info_as_debug(*_OF_CONNECTIONS)
-    node = Node(os.environ, background=is_service, log_level=level, connections=_connections_of_node())
+    node = EmbeddedNode(os.environ, background=is_service, log_level=level, connections=_connections_of_node())
     context.find_root().call_on_close(node.stop)
     try:
         return node, node.start(give_up=received)

@@ -12,7 +12,7 @@ from orbit.runtime.settings import unless_blank
 from orbit.sdk import InvalidConfiguration
 from receiver.config.retention import MESSAGES_VARIABLE
 from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, django_settings, is_django_app_ready
-from receiver.embedded.install import has_tables
+from receiver.embedded.install import has_embedded_tables
 from receiver.records.access import Rows
 from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_inbox, receiver_outbox, receiver_state
@@ -57,7 +57,7 @@ def database_has_orbit() -> bool:
 
     This blocks. Raises DatabaseError, and the errors of wrong settings.
     """
-    return loop.run(_has_rows()) or has_tables(os.environ)
+    return loop.run(_has_rows()) or has_embedded_tables(os.environ)
 
 
 async def _has_rows() -> bool:

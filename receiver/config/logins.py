@@ -17,23 +17,23 @@ from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTIN
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-BACKEND: Final = "Django's database backend"
+BACKEND_DESCRIPTION: Final = "Django's database backend"
 
 _ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _backends: Final[dict[str, Callable[[], str]]] = {}
 
 
-def use_backend(text: str, ask: Callable[[], str]) -> None:
+def register_login_backend(text: str, ask: Callable[[], str]) -> None:
     """Let connections with this DSN call `ask`, which is like `again` of `DSN.parse`."""
     _backends[text] = ask
 
 
-def has_backend(variables: Mapping[str, str]) -> bool:
+def has_login_backend(variables: Mapping[str, str]) -> bool:
     """Return whether only this process knows how to log in with the DSN in these variables."""
     return variables.get(DSN_VARIABLE) in _backends
 
 
-def zone_after(init_command: str) -> str:
+def time_zone_after(init_command: str) -> str:
     """Return the zone of the application's NOW(). Neither Django nor SQLAlchemy sets one for MySQL."""
     zone = _ZONE.search(init_command)
     return zone[1] if zone else SERVER_ZONE
@@ -49,6 +49,6 @@ def load_dsn(variables: Mapping[str, str]) -> DSN:
             f"is not set; set it or {DSN_VARIABLE}_FILE, or give your Celery app the setting {URL_SETTING}"
             f" ({PREFIXED_URL_SETTING}), and name the app with -A before the command",
         )
-    if has_backend(variables):
-        return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND)
+    if has_login_backend(variables):
+        return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND_DESCRIPTION)
     return DSN.parse(text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))

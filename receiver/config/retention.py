@@ -34,7 +34,7 @@ def parse_retention(text: str) -> Retention | Literal["off"]:
     """Read `7d`, `7d,failed=30d` or `off`. Raises SettingsError."""
     if text.strip().lower() == "off":
         return "off"
-    times = [_duration(time, RETENTION_VARIABLE, _SHORTEST, _FORMS) for time in times_in(text)]
+    times = [_duration(time, RETENTION_VARIABLE, _SHORTEST, _FORMS) for time in split_durations(text)]
     retention = Retention(finished=times[0], failed=times[-1])
     if retention.failed < retention.finished:
         raise SettingsError(RETENTION_VARIABLE, "must keep failed tasks at least as long as the others")
@@ -53,7 +53,7 @@ def default_message_retention(of_tasks: Retention | None) -> timedelta | None:
     return None if of_tasks is None else max(_DEFAULT_FOR_MESSAGES, of_tasks.failed)
 
 
-def times_in(text: str) -> list[str]:
+def split_durations(text: str) -> list[str]:
     """Split a setting into the time for all tasks and, if it has one, the time for failed ones."""
     return _FAILED.split(text, maxsplit=1)
 

@@ -13,7 +13,7 @@ from sqlalchemy.exc import ArgumentError
 
 from orbit.mysql.dsn import DEFAULT_PORT, DSN
 from orbit.runtime.settings import SettingsError
-from receiver.config.logins import zone_after
+from receiver.config.logins import time_zone_after
 from receiver.config.names import URL_SETTING
 
 _FORM: Final = "mysql+pymysql://user:password@host/database"
@@ -48,7 +48,7 @@ def dsn_of_url(given: object) -> str:
         address = quote(str(Path(socket).absolute()), safe="")
     else:
         address = f"{f'[{host}]' if ':' in host else host or 'localhost'}:{port or DEFAULT_PORT}"
-    options.setdefault("time_zone", zone_after(options.pop("init_command", "")))
+    options.setdefault("time_zone", time_zone_after(options.pop("init_command", "")))
     if mode := _implied_ssl_mode(url.drivername, options):
         options["ssl_mode"] = mode
     account = f"{quote(user, safe='')}:{quote(password, safe='')}"

@@ -18,7 +18,7 @@ from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE, awaits_body, versions_in
 from receiver.django.installed import DJANGO_TASK_HANDLER
-from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
+from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
@@ -242,7 +242,7 @@ def _facts(error: Exception) -> dict[str, Any]:
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
-        todo = RESTORE_KEY if isinstance(error.error, KeyMissing) else REPAIR_HANDLER
+        todo = RESTORE_KEY_ADVICE if isinstance(error.error, KeyMissing) else REPAIR_HANDLER
         return {"reason": str(error), "todo": todo, **({} if error.error is None else details(error.error))}
     if isinstance(error, EventRefused):
         return {"reason": str(error)}

@@ -25,7 +25,7 @@ from receiver.app.gate import gate_of
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
-from receiver.embedded.halt import halt
+from receiver.embedded.halt import halt_after_restore
 from receiver.flows.checks import Checks
 from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
@@ -115,7 +115,7 @@ async def consume(
     During outages of the platform or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
-    fence = Fence(settings, halt if settings.embedded else None)
+    fence = Fence(settings, halt_after_restore if settings.embedded else None)
     admission = Admission(settings, fence.check, fence.check_server)
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
     async with (

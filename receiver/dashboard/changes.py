@@ -140,8 +140,10 @@ async def _revoke(reader: Reader, tasks: Sequence[Task]) -> None:
     """A relay may be sending the row at this moment, so only a revocation is certain. It also tells Celery."""
     queue_id = reader.settings.credentials.queue_id
     targets = sorted(
-        revocations.target("id", one.labels.get(ID_LABEL, "")) if one.call else revocations.target("key", one.id)
+        revocations.make_target("id", one.labels.get(ID_LABEL, ""))
+        if one.call
+        else revocations.make_target("key", one.id)
         for one in tasks
     )
-    if asked := [(_REVOKE, revocations.values_of(one, queue_id)) for one in targets]:
+    if asked := [(_REVOKE, revocations.insert_parameters(one, queue_id)) for one in targets]:
         await reader.lanes.run(lambda tx: tx.together(*asked), budget_s=CALL_S)

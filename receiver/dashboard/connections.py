@@ -9,7 +9,7 @@ from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.dashboard.visit import Connections, Unavailable
 from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
-from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for
+from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
 from receiver.handler.call import VARIABLE
 from receiver.records.access import if_migrated
 from receiver.records.state import CALL_S, embedded_queue
@@ -46,7 +46,7 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
         node = await stack.enter_async_context(in_process(dsn, variables, lanes=LANES, name=_NAME))
         if not await _is_recorded(node.pool):
             raise Unavailable(NOT_RECORDED)
-        variables, lanes, transport = variables_for(node, node.queue_id, variables), node.pool, node.transport
+        variables, lanes, transport = variables_for_node(node, node.queue_id, variables), node.pool, node.transport
     else:
         lanes = await stack.enter_async_context(LanePool(dsn, LANES, name=_NAME))
     settings = load_consume_settings(variables)

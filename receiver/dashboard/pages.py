@@ -25,7 +25,7 @@ from receiver.observe.tasks.lists import page_of
 from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import summary_of, verdict_on
-from receiver.records.beat.entries import MOST_ENTRIES
+from receiver.records.beat.entries import MAX_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -182,7 +182,7 @@ async def schedules(reader: Reader, visit: Visit) -> Content:
         "lease": lease,
         "problems": list(beat_problems(lease)),
         "entries": await beat.entries(lease),
-        "most_entries": MOST_ENTRIES,
+        "most_entries": MAX_ENTRIES,
     }
     try:
         page = await reader.client.list_schedules(after=after, limit=PAGE)

@@ -17,7 +17,7 @@ from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
-from receiver.config.logins import BACKEND, use_backend, zone_after
+from receiver.config.logins import BACKEND_DESCRIPTION, register_login_backend, time_zone_after
 from receiver.django.installed import (
     ALIAS_SETTING,
     DEFAULTS_SETTING,
@@ -142,7 +142,7 @@ def register_database(database: Mapping[str, Any], given: str | None) -> dict[st
         return {}
     if given not in {None, text}:
         return {}
-    use_backend(text, _ask_backend)
+    register_login_backend(text, _ask_backend)
     return {DSN_VARIABLE: text} if given is None else {}
 
 
@@ -153,7 +153,9 @@ def _ask_backend() -> str:
         backend = import_module("django.db").connections.create_connection(database_alias())
         arguments = backend.get_connection_params()
     except Exception as error:  # noqa: BLE001 - the project's code can raise anything, and its text may have a secret
-        raise SettingsError(BACKEND, f"get_connection_params raised {class_name(error)} at {line_of(error)}") from None
+        raise SettingsError(
+            BACKEND_DESCRIPTION, f"get_connection_params raised {class_name(error)} at {line_of(error)}"
+        ) from None
     return build_dsn({**backend.settings_dict, "OPTIONS": arguments})
 
 
@@ -176,7 +178,7 @@ def build_dsn(database: Mapping[str, Any]) -> str:
     if not port.isdecimal() and not host.startswith("/"):
         raise SettingsError("PORT in DATABASES", "must be a number, such as 3306")
     address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    query = {"time_zone": zone_after(_value(database, None, "init_command"))}
+    query = {"time_zone": time_zone_after(_value(database, None, "init_command"))}
     query |= {one: _value(database, None, one) for one in _TLS if options.get(one)}
     if ssl := options.get("ssl"):
         given = ssl if isinstance(ssl, dict) else {}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit.runtime.settings import Environment
 from receiver.embedded.child import EmbeddedFailed
-from receiver.embedded.install import has_tables, migrate, recorded_queue, refuse_url
+from receiver.embedded.install import has_embedded_tables, migrate, read_embedded_queue_id, refuse_separate_url
 from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, SEPARATE_ORBIT_VARIABLES, URL_VARIABLE
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ NOT_RECORDED: Final = (
 )
 
 
-class Reachable(Protocol):
+class NodeAddress(Protocol):
     """What a client needs to know of a node."""
 
     url: str
@@ -30,7 +30,7 @@ class Reachable(Protocol):
 def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     """Whether the settings leave it to the database. Raises the errors of wrong settings."""
     if asked_for:
-        refuse_url(variables)
+        refuse_separate_url(variables)
         return True
     environment = Environment(variables)
     return (
@@ -47,18 +47,18 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     """
     if not may_be_embedded(variables, asked_for=asked_for):
         return False
-    recorded = recorded_queue(variables) is not None
-    if not recorded and has_tables(variables):
+    recorded = read_embedded_queue_id(variables) is not None
+    if not recorded and has_embedded_tables(variables):
         # A dump may be about to bring the record back. That must not count as a wrong setting, because a supervisor
         # does not restart a worker after one. The check fails until the dump is loaded.
         migrate(variables, check=True)
-        recorded = recorded_queue(variables) is not None
+        recorded = read_embedded_queue_id(variables) is not None
     if asked_for and not recorded:
         raise EmbeddedFailed(NOT_RECORDED)
     return recorded
 
 
-def variables_for(node: Reachable, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
+def variables_for_node(node: NodeAddress, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
     others = {name: value for name, value in variables.items() if name not in SEPARATE_ORBIT_VARIABLES}
     own = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}

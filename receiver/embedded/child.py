@@ -16,7 +16,7 @@ import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, CurrentDSN, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
-from receiver.config.logins import has_backend, load_dsn
+from receiver.config.logins import has_login_backend, load_dsn
 from receiver.encryption.keys import KEYS_VARIABLES
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited)
 
 
-class Child:
+class ServerProcess:
     """The methods block. The request goes through the link, so no command line or environment has its token."""
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
@@ -77,7 +77,7 @@ class Child:
         descriptors = [theirs.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
         with ExitStack() as passed_on:
             passed_on.enter_context(theirs)
-            if has_backend(variables):
+            if has_login_backend(variables):
                 dsn = load_dsn(variables)
                 answering, asking = _pair()
                 descriptors.append(passed_on.enter_context(asking).fileno())

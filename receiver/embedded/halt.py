@@ -19,7 +19,7 @@ _WENT_BACK: Final = (
 _log: Final = get_logger(__name__)
 
 
-def halt() -> NoReturn:
+def halt_after_restore() -> NoReturn:
     """Log why, and end the process now. Its node and its children end with it. Can be called in any thread."""
     _log.error("ended by a restore", reason=_WENT_BACK)
     exit_now(FAILURE)

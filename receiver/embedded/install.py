@@ -12,7 +12,7 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.embedded.child import Child, EmbeddedFailed
+from receiver.embedded.child import EmbeddedFailed, ServerProcess
 from receiver.records.access import Rows, if_migrated, sql
 from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES, embedded_queue, note_embedded
@@ -38,7 +38,7 @@ _STILL_SENDING: Final = (
 )
 
 
-def refuse_url(variables: Mapping[str, str]) -> None:
+def refuse_separate_url(variables: Mapping[str, str]) -> None:
     """Raise SettingsError if the settings also name a separate Orbit."""
     if Environment(variables).optional(URL_VARIABLE) is not None:
         raise SettingsError(
@@ -46,19 +46,19 @@ def refuse_url(variables: Mapping[str, str]) -> None:
         )
 
 
-def recorded_queue(variables: Mapping[str, str]) -> str | None:
+def read_embedded_queue_id(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
     return _on_lane(variables, lambda lane: if_migrated(lane.read(embedded_queue, budget_s=CALL_S)))
 
 
-def has_tables(variables: Mapping[str, str]) -> bool:
+def has_embedded_tables(variables: Mapping[str, str]) -> bool:
     """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
     return bool(_on_lane(variables, lambda lane: Rows(lane, {}, CALL_S).fetch(_HAS_TABLE, name=FENCE_TABLE)))
 
 
 def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
     """Create or upgrade the embedded Orbit. Only with `switch`, it may take the place of a separate one."""
-    refuse_url(variables)
+    refuse_separate_url(variables)
     if not switch:
         _commit(variables, _refuse_separate)
     queue_id = migrate(variables)
@@ -67,14 +67,14 @@ def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
 
 def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
     """Create or upgrade Orbit's tables, and return the queue's id. With `check`, fail if there is something to do."""
-    child = Child(Migrate(dsn_variable=DSN_VARIABLE, log_level="WARNING", check=check), variables)
+    child = ServerProcess(Migrate(dsn_variable=DSN_VARIABLE, log_level="WARNING", check=check), variables)
     try:
         return child.answer()
     finally:
         child.stop()
 
 
-def leave(variables: Mapping[str, str]) -> None:
+def forget_embedded(variables: Mapping[str, str]) -> None:
     """Record that the database has no embedded Orbit. Its tables stay."""
     _commit(variables, partial(note_embedded, queue_id=None))
 

@@ -15,8 +15,8 @@ from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.logs import get_logger
 from receiver.config.names import DSN_VARIABLE
-from receiver.embedded.child import Child, EmbeddedFailed, GivenUp, close_in_forks
-from receiver.embedded.halt import halt
+from receiver.embedded.child import EmbeddedFailed, GivenUp, ServerProcess, close_in_forks
+from receiver.embedded.halt import halt_after_restore
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -27,7 +27,7 @@ AGAIN_S: Final = 1.0
 _log: Final = get_logger(__name__)
 
 
-class Node:
+class EmbeddedNode:
     """The methods block. A thread starts the node again whenever it ends, until `stop`.
 
     If the node has ended because its database went back, that thread ends this process instead.
@@ -53,7 +53,7 @@ class Node:
         )
         self._stopping = threading.Event()
         self._changing = threading.Lock()
-        self._child: Child | None = None
+        self._child: ServerProcess | None = None
         """The node that accepts connections. Only `_start` has one that is still starting."""
         self._keeper = threading.Thread(target=self._keep_running, name="receiver-node", daemon=True)
 
@@ -74,7 +74,7 @@ class Node:
         self._listener.close()
 
     def _start(self, give_up: Callable[[], object]) -> str:
-        child = Child(self._request, self._variables)
+        child = ServerProcess(self._request, self._variables)
         try:
             queue_id = child.answer(give_up)
             with self._changing:
@@ -92,7 +92,7 @@ class Node:
             if self._stopping.is_set():
                 return
             if code == RESTORED:
-                halt()
+                halt_after_restore()
             self._child.stop()
             _log.error("the embedded node has ended", exit_code=code, effect="it is started again")
             self._start_again()

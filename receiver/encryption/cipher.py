@@ -18,7 +18,7 @@ from receiver.handler.guard import Advice
 from receiver.inbox.cause import HasSubject
 from receiver.records.outbox.inserts import DIGEST_LENGTH
 
-RESTORE_KEY: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
+RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _DIGESTS_MOST: Final = 7
 """So many fit into a label."""
 _NONCE_BYTES: Final = 16
@@ -70,12 +70,12 @@ def key_id_of(ciphertext: str) -> str:
     return ciphertext[:8]
 
 
-def length_for(plain_bytes: int) -> int:
+def max_ciphertext_length(plain_bytes: int) -> int:
     """Return at least the length of the ciphertext for so many bytes."""
     return plain_bytes * 4 // 3 + _OVERHEAD
 
 
-def digests_of(task_key: str, arguments: bytes) -> str:
+def argument_digests(task_key: str, arguments: bytes) -> str:
     """Return a digest of a task's arguments for each key, separated by spaces. Raises InvalidConfiguration.
 
     Two tasks with one `task_key` have the same arguments if they share a digest. So they can be compared without a key,

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 KEYS_SETTING: Final = "RECEIVER_ENCRYPTION_KEYS"
-ALL_SETTING: Final = "RECEIVER_ENCRYPT_ALL"
+ENCRYPT_ALL_SETTING: Final = "RECEIVER_ENCRYPT_ALL"
 KEYS_VARIABLES: Final = (KEYS_SETTING, f"{KEYS_SETTING}_FILE")
 HOW_TO_MAKE: Final = "use the keys of your other processes, or make the first one with `receiver make-key`"
 
@@ -81,13 +81,13 @@ def read_keys() -> tuple[Key, ...]:
 
 def encrypts_all() -> bool:
     """Whether the tasks without the option are encrypted too. Raises InvalidConfiguration."""
-    given = unless_blank(os.environ, ALL_SETTING) or _from_django(ALL_SETTING) or ""
+    given = unless_blank(os.environ, ENCRYPT_ALL_SETTING) or _from_django(ENCRYPT_ALL_SETTING) or ""
     if (flag := _FLAGS.get(str(given).strip().lower())) is None:
-        raise InvalidConfiguration(f"{ALL_SETTING}: must be True or False, or in the environment 1 or 0")
+        raise InvalidConfiguration(f"{ENCRYPT_ALL_SETTING}: must be True or False, or in the environment 1 or 0")
     return flag
 
 
-def is_wanted(name: str, option: object) -> bool:
+def should_encrypt(name: str, option: object) -> bool:
     """Whether a task with this value of the option `encrypted` is encrypted. Raises InvalidConfiguration."""
     if option is None:
         return encrypts_all()

@@ -13,22 +13,22 @@ from receiver.encryption.cipher import decrypt
 _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"([0-9a-f]{{8}}:[\w+/=]+)"'.encode())
 
 
-def decrypted(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = json.loads) -> dict[str, Any]:
+def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = json.loads) -> dict[str, Any]:
     """Return the whole message, marked if any part of it was encrypted. Raises what `decrypt` raises."""
     message = dict(stored)
-    if (ciphertext := ciphertext_in(stored)) is not None:
+    if (ciphertext := find_ciphertext(stored)) is not None:
         message |= loads(decrypt(ciphertext)) | {ENCRYPTED: True}
-    if (ciphertext := ciphertext_in(stored.get("end"))) is not None:
+    if (ciphertext := find_ciphertext(stored.get("end"))) is not None:
         message |= {"end": loads(decrypt(ciphertext)), ENCRYPTED: True}
     return message
 
 
-def with_plain_texts(stored: bytes) -> bytes:
+def append_plaintexts(stored: bytes) -> bytes:
     """Return a stored text, followed by what its ciphertexts say, for a search. Raises what `decrypt` raises."""
     return stored + b"".join(decrypt(one.decode()) for one in _CIPHERTEXT.findall(stored))
 
 
-def ciphertext_in(part: object) -> str | None:
+def find_ciphertext(part: object) -> str | None:
     """Return the ciphertext of a stored message or of its `end`, or None if that is plain."""
     found = part.get(ENCRYPTED) if isinstance(part, Mapping) else None
     return found if isinstance(found, str) else None

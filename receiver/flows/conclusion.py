@@ -21,7 +21,7 @@ from receiver.records.outbox import successors, transitions
 from receiver.records.outbox.progress import Progress
 from receiver.records.outbox.states import RowState
 from receiver.records.results import rows as results
-from receiver.records.results.statements import WRITE_ENDS
+from receiver.records.results.statements import WRITE_OUTCOMES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set
@@ -154,17 +154,17 @@ def _states_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
     """Yield the statements for the rows of the result backend, with the rows in the order of their keys."""
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, end in ends:
-        about = {"part": results.TASK, "task_id": event.task_id, "ended_at": end.at or event.occurred_at}
+        about = {"part": results.TASK_PART, "task_id": event.task_id, "ended_at": end.at or event.occurred_at}
         copies: dict[str, set[str]] = defaultdict(set)
         for member in end.members:
-            copies[member.id].add(results.part_for(member.chord))
+            copies[member.id].add(results.chord_copy_part(member.chord))
         for one in end.states:
             row = {"id": one.id, "state": one.state, "content": one.content, "expires_s": one.expires_s}
             states[one.secondhand].append(row | about)
             for part in copies[one.id]:
-                states[one.secondhand].append(row | about | {"part": part, "expires_s": results.COPY_S})
+                states[one.secondhand].append(row | about | {"part": part, "expires_s": results.CHORD_COPY_EXPIRY_S})
     for secondhand, rows in sorted(states.items()):
-        yield WRITE_ENDS[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
+        yield WRITE_OUTCOMES[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
 
 
 def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:

@@ -10,7 +10,7 @@ from orbit.page.words import span
 from orbit.runtime import advice as reader
 from orbit.terminal.shell import option
 from receiver.app.exactly_once import USE_ONCE
-from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
+from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
@@ -270,7 +270,7 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
         if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
-            repair = f"`receiver quarantine list` names the key. {RESTORE_KEY}"
+            repair = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
         if cause.startswith(_TOO_SLOW):
             repair += _RESUBMIT
         advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"

@@ -33,7 +33,7 @@ from receiver.records.outbox.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGES
 from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.replayed import unchecked_reason
 from receiver.records.outbox.states import NO_QUEUE, RowState, without_keys
-from receiver.records.revocations.rows import target, values_of
+from receiver.records.revocations.rows import insert_parameters, make_target
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 
@@ -148,7 +148,7 @@ def _compared(ordered: bytes, written: bytes) -> dict[str, Any]:
 def revocation_of(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
     """Return the parameters of the INSERT that revokes an App's task. Raises InvalidRequest."""
     try:
-        return values_of(target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
+        return insert_parameters(make_target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
     except InvalidValue as error:
         raise InvalidRequest(str(error)) from None
 

@@ -11,7 +11,7 @@ from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
 from receiver.records.access import Rows
 from receiver.records.revocations.rows import Revocation, Target
-from receiver.records.revocations.statements import revocations_and_awaited, written_at
+from receiver.records.revocations.statements import find_revocations_and_awaited, find_written_at
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -94,7 +94,7 @@ class Revoked:
     async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
         targets = {target for lookup in lookups for target in lookup.targets}
         result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
-        stored, awaited = await revocations_and_awaited(self._rows, targets, result_ids)
+        stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
         self.awaited.extend(awaited)
         self._in_use = stored is not None
         return [await self._strongest(lookup, stored or []) for lookup in lookups]
@@ -103,6 +103,6 @@ class Revoked:
         own = [revocation for target, revocation in stored if target in lookup.targets]
         if not own:
             return None
-        sent_at = min(filter(None, (await written_at(self._rows, lookup.key), lookup.sent_by)), default=None)
+        sent_at = min(filter(None, (await find_written_at(self._rows, lookup.key), lookup.sent_by)), default=None)
         meant = [one for one in own if one.covers(sent_at, lookup.reach_s)]
         return max(meant, key=lambda one: (one.terminate_signal is not None, one.revoked_at), default=None)

@@ -22,7 +22,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.encryption.cipher import Damaged, KeyMissing
-from receiver.encryption.messages import with_plain_texts
+from receiver.encryption.messages import append_plaintexts
 from receiver.outbox.keys import same_arguments
 from receiver.outbox.request import task_in
 from receiver.records.access import Rows, if_migrated
@@ -138,7 +138,7 @@ def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
     Without the keys of both, only what is readable is compared.
     """
     with suppress(KeyMissing, Damaged):
-        replayed, first = with_plain_texts(replayed), with_plain_texts(first)
+        replayed, first = append_plaintexts(replayed), append_plaintexts(first)
     return {group.decode() for group in _GROUP.findall(replayed) if group not in first}
 
 

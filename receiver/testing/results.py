@@ -21,7 +21,7 @@ from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.app.encrypted import plain_payload
 from receiver.app.exactly_once import CELERY
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
-from receiver.encryption.messages import decrypted
+from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import CALL_S, Store
@@ -150,5 +150,5 @@ def _submitted(key: str, request: str, queue_id: str) -> Submitted:
     task = task_in(request, queue_id)
     payload = bytes(task.payload)
     if task.payload_version == CELERY:
-        return Submitted(key, task.handler, decrypted(msgspec.json.decode(payload)), task)
+        return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
     return Submitted(key, task.handler, msgspec.json.decode(plain_payload(task.handler_version, payload)), task)

@@ -17,7 +17,7 @@ from celery.schedules import schedstate
 
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
-from receiver.celery.beat.connections import may_pass, own_transaction
+from receiver.celery.beat.connections import is_transient, standalone_transaction
 from receiver.celery.sending import writing
 from receiver.records.beat import entries, lease
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
-    from receiver.records.beat.entries import Row, Writer
+    from receiver.records.beat.entries import BeatWriter, EntryRow
 
-AGAIN_S: Final = 1.0
+RECHECK_S: Final = 1.0
 """How soon the scheduler looks again at a row that another transaction holds."""
 
 _PRIORITY: Final = 5
@@ -42,28 +42,28 @@ class Turn(Protocol):
     scope: Mapping[str, str]
     token: str
 
-    def ticked(self, pause_s: float) -> None:
+    def on_tick(self, pause_s: float) -> None:
         """Learn that the scheduler has finished a step, and takes the next one after a pause."""
 
     def end(self, failure: str | None = None) -> NoReturn:
         """End the turn at once. An exception would not do, because the application's scheduler could catch it."""
 
 
-class Run(NamedTuple):
+class DueRun(NamedTuple):
     """A due run: the entry's number of runs before it, and the entry as it is afterwards."""
 
     runs_before: int
     advanced: Any
 
 
-class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
+class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
     """Comes before the application's scheduler among the bases of a class. A subclass says where the state is."""
 
     turn: ClassVar[Turn]
     remember_s: ClassVar[int]
     """How long the row of an entry that was removed is kept."""
 
-    _reserved: Run | None = None
+    _reserved: DueRun | None = None
     _put_off: Any = None
     _is_sending = False
     _send_error: BaseException | None = None
@@ -77,15 +77,15 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         """Whether a run of an entry would have to wait for a transaction of the application."""
         return False
 
-    def _transaction_of(self, run: Run) -> AbstractContextManager[Writer]:
+    def _transaction_of(self, run: DueRun) -> AbstractContextManager[BeatWriter]:
         """Return the transaction for a run."""
         raise NotImplementedError
 
-    def _save_run(self, writer: Writer, run: Run) -> Row:
+    def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
         """Store what the scheduler must know of a run besides its row, and return that."""
         raise NotImplementedError
 
-    def _load_rows(self, stored: Mapping[str, Row]) -> Iterable[Row]:
+    def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterable[EntryRow]:
         """Take from the stored rows what the scheduler must know, and return the rows for its present entries."""
         raise NotImplementedError
 
@@ -95,9 +95,9 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         put_off, self._put_off = self._put_off, None
         if put_off is not None and self._heap and self._heap[0] is put_off:
             # Before 5.7, Celery leaves an entry that is not due at the top, where it hides all others.
-            heapq.heapreplace(self._heap, put_off._replace(time=self._when(put_off.entry, AGAIN_S)))
-            pause_s = min(pause_s, AGAIN_S) if self._heap[0].entry is put_off.entry else 0
-        self.turn.ticked(max(pause_s or 0, 0))
+            heapq.heapreplace(self._heap, put_off._replace(time=self._when(put_off.entry, RECHECK_S)))
+            pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is put_off.entry else 0
+        self.turn.on_tick(max(pause_s or 0, 0))
         return pause_s
 
     def is_due(self, entry: Any) -> Any:
@@ -106,37 +106,37 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         try:
             state = super().is_due(entry)
             if state[0] and self._is_held(entry):
-                obstacle, state = entries.HELD, schedstate(is_due=False, next=AGAIN_S)
+                obstacle, state = entries.LOCKED_ERROR, schedstate(is_due=False, next=RECHECK_S)
         except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
-            if may_pass(error):
+            if is_transient(error):
                 self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
-            obstacle, state = entries.invalid(error), schedstate(is_due=False, next=self.max_interval)
+            obstacle, state = entries.invalid_schedule_error(error), schedstate(is_due=False, next=self.max_interval)
         if obstacle is not None and self._heap:
             self._put_off = self._heap[0]
         self._note_obstacle(entry.name, obstacle)
         return state
 
     def _note_obstacle(self, name: str, obstacle: str | None) -> None:
-        if obstacle == self._obstacles.get(entries.id_of(name)):
+        if obstacle == self._obstacles.get(entries.entry_id_of(name)):
             return
         try:
-            with self._in_charge(own_transaction()) as writer:
+            with self._in_charge(standalone_transaction()) as writer:
                 entries.set_error(writer, self.turn.scope, name, obstacle)
         except pymysql.MySQLError as error:
             self.turn.end(f"the database has not stored the state of an entry: {class_name(error)}")
-        self._obstacles[entries.id_of(name)] = obstacle
+        self._obstacles[entries.entry_id_of(name)] = obstacle
         if obstacle is not None:
-            _log.warning("scheduled task cannot run", entry=entries.shown_name(name), reason=obstacle)
+            _log.warning("scheduled task cannot run", entry=entries.display_name(name), reason=obstacle)
 
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
         """Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`."""
         scope = self.turn.scope
-        with own_transaction() as writer:
-            stored = entries.read(writer, scope, self.remember_s)
+        with standalone_transaction() as writer:
+            stored = entries.read_rows(writer, scope, self.remember_s)
         wanted = list(self._load_rows(stored))
-        with self._in_charge(own_transaction()) as writer:
+        with self._in_charge(standalone_transaction()) as writer:
             entries.replace_all(writer, scope, stored, wanted)
-            entries.delete_forgotten(writer, scope, self.remember_s)
+            entries.delete_expired_rows(writer, scope, self.remember_s)
         for row in wanted:
             if row.error and row.error != self._obstacles.get(row.entry_id):
                 _log.warning("scheduled task cannot run", entry=row.name, reason=row.error)
@@ -156,7 +156,7 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         """Advance an entry in memory."""
         runs_before = entry.total_run_count
         advanced = super().reserve(entry)
-        self._reserved = Run(runs_before, advanced)
+        self._reserved = DueRun(runs_before, advanced)
         return advanced
 
     def apply_entry(self, entry: Any, *arguments: Any, **options: Any) -> None:
@@ -188,7 +188,7 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
                     writer.write_task(row, before)
                 self._record(writer, run)
         except Exception as error:  # noqa: BLE001 - the application's scheduler can do anything
-            if may_pass(error) or may_pass(self._send_error):
+            if is_transient(error) or is_transient(self._send_error):
                 self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
             self._send_error = self._send_error or error
             # Had the first transaction committed after all, this one would find another number of runs.
@@ -197,7 +197,7 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         failure, self._send_error = self._send_error, None
         if failure is not None:
             reason = f"{class_name(failure)} at {line_of(failure)}"
-            _log.error("scheduled task not sent", entry=entries.shown_name(run.advanced.name), reason=reason)
+            _log.error("scheduled task not sent", entry=entries.display_name(run.advanced.name), reason=reason)
         return result
 
     @contextmanager
@@ -208,19 +208,19 @@ class Committing(Scheduler):  # type: ignore[misc]  # - Celery ships no types
         finally:
             self._is_sending = False
 
-    def _record(self, writer: Writer, run: Run) -> None:
+    def _record(self, writer: BeatWriter, run: DueRun) -> None:
         error = None if self._send_error is None else class_name(self._send_error)
-        entries.write(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
+        entries.write_row(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
 
     @contextmanager
-    def _in_charge(self, transaction: AbstractContextManager[Writer]) -> Iterator[Writer]:
+    def _in_charge(self, transaction: AbstractContextManager[BeatWriter]) -> Iterator[BeatWriter]:
         """The lease is locked last, so that the application's code never holds up its renewal."""
         with transaction as writer:
             yield writer
-            if not lease.is_ours(writer, self.turn.scope, self.turn.token):
+            if not lease.lock_and_check(writer, self.turn.scope, self.turn.token):
                 self.turn.end()
 
-    def _require_runs(self, run: Run, stored: int | None) -> None:
+    def _require_runs(self, run: DueRun, stored: int | None) -> None:
         """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it."""
         if stored != run.runs_before:
             self.turn.end()

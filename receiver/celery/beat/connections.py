@@ -15,17 +15,17 @@ from receiver.records.outbox.inserts import insert_for
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from receiver.records.beat.entries import Writer
+    from receiver.records.beat.entries import BeatWriter
     from receiver.records.outbox.inserts import Write
 
-SILENCE_S: Final = 10
+IDLE_TIMEOUT_S: Final = 10
 """MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
-SET_SILENCE: Final = (
-    f"SET SESSION wait_timeout = {SILENCE_S}, SESSION net_read_timeout = {SILENCE_S},"
-    f" SESSION net_write_timeout = {SILENCE_S}"
+SET_IDLE_TIMEOUTS: Final = (
+    f"SET SESSION wait_timeout = {IDLE_TIMEOUT_S}, SESSION net_read_timeout = {IDLE_TIMEOUT_S},"
+    f" SESSION net_write_timeout = {IDLE_TIMEOUT_S}"
 )
 
-_LOCK_S: Final = SILENCE_S + 2
+_LOCK_S: Final = IDLE_TIMEOUT_S + 2
 _ANSWER_S: Final = _LOCK_S + 2
 _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 """The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
@@ -42,7 +42,7 @@ class _OwnWriter:
         if self.connection is None:
             opening = single_connection(load_dsn(os.environ), autocommit=False, lock_s=_LOCK_S, answer_s=_ANSWER_S)
             self.connection = self._stack.enter_context(opening)
-            self.connection.query(SET_SILENCE)
+            self.connection.query(SET_IDLE_TIMEOUTS)
         with self.connection.cursor() as cursor:
             cursor.execute(sql, values)
             return list(cursor.fetchall())
@@ -55,7 +55,7 @@ class _OwnWriter:
 
 
 @contextmanager
-def own_transaction() -> Iterator[Writer]:
+def standalone_transaction() -> Iterator[BeatWriter]:
     """Commit a block on a new connection, which finds the primary anew after a failover. Raises the driver's errors."""
     with ExitStack() as stack:
         writer = _OwnWriter(stack)
@@ -64,7 +64,7 @@ def own_transaction() -> Iterator[Writer]:
             writer.connection.commit()
 
 
-def may_pass(error: BaseException | None) -> bool:
+def is_transient(error: BaseException | None) -> bool:
     """Whether an exception comes from an outage or from another transaction, and so says nothing about the run."""
     while error is not None:
         is_of_database = any(kind.__name__ in _DATABASE_ERRORS for kind in type(error).__mro__)

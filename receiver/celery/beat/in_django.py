@@ -16,24 +16,24 @@ from django.db.backends.signals import connection_created
 from django.db.models.signals import post_save
 from kombu.utils import json
 
-from receiver.celery.beat.committing import AGAIN_S, Committing
-from receiver.celery.beat.connections import SET_SILENCE
+from receiver.celery.beat.committing import RECHECK_S, CommittingScheduler
+from receiver.celery.beat.connections import SET_IDLE_TIMEOUTS
 from receiver.django import outbox
 from receiver.django.installed import database_alias
 from receiver.records.beat import entries
-from receiver.records.beat.entries import MOST_ENTRIES
+from receiver.records.beat.entries import MAX_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from receiver.celery.beat.committing import Run
-    from receiver.records.beat.entries import Row, Writer
+    from receiver.celery.beat.committing import DueRun
+    from receiver.records.beat.entries import BeatWriter, EntryRow
     from receiver.records.outbox.inserts import Write
 
 _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 
 
-def obstacle(model: Any) -> str | None:
+def find_database_problem(model: Any) -> str | None:
     """Return why the rows of a scheduler's model cannot commit with the outbox, or None."""
     using = router.db_for_write(model)
     theirs, ours = connections.settings[using], connections.settings[database_alias()]
@@ -55,7 +55,7 @@ class _DjangoWriter:
         outbox.insert(row, self._connection, before)
 
 
-def is_held(row: Any) -> bool:
+def is_locked(row: Any) -> bool:
     """Whether another transaction has locked the one row of a QuerySet. Waiting for it would stop every entry.
 
     A lock that is taken just after this look still blocks the scheduler, until its turn ends. The next turn sees it.
@@ -64,7 +64,7 @@ def is_held(row: Any) -> bool:
         return not row.select_for_update(skip_locked=True).exists() and bool(row.exists())
 
 
-class PatientEntry:
+class NonBlockingEntry:
     """Comes before `ModelEntry` among the bases. That disables a finished entry while it is asked whether it is due."""
 
     can_save: ClassVar[Any]
@@ -78,11 +78,11 @@ class PatientEntry:
         has_expired = model.expires is not None and self._default_now() >= model.expires
         is_finished = has_expired or (model.one_off and model.total_run_count > 0)
         if model.enabled and is_finished and not self.can_save(model.name):
-            return schedstate(is_due=False, next=AGAIN_S)
+            return schedstate(is_due=False, next=RECHECK_S)
         return super().is_due()  # type: ignore[misc]  # - the other base has it
 
 
-class InDjango(Committing):
+class DjangoTableScheduler(CommittingScheduler):
     """For `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
 
     remember_s = 0
@@ -91,7 +91,7 @@ class InDjango(Committing):
         self._using = router.db_for_write(self.Model)
         self._unwritten: dict[str, Any] = {}
         """The entries of `beat_schedule` that could not be written into the table yet."""
-        self.Entry: Any = type(self.Entry.__name__, (PatientEntry, self.Entry), {"can_save": self._can_save})
+        self.Entry: Any = type(self.Entry.__name__, (NonBlockingEntry, self.Entry), {"can_save": self._can_save})
         connection_created.connect(self._limit_silence)
         super().__init__(*arguments, **options)
 
@@ -99,7 +99,7 @@ class InDjango(Committing):
         """The scheduler also locks entries outside of a run, so this holds for all that it does on the connection."""
         if connection.alias == self._using:
             with connection.cursor() as cursor:
-                cursor.execute(SET_SILENCE)
+                cursor.execute(SET_IDLE_TIMEOUTS)
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Close the connection before a pause. MySQL may end it meanwhile, or another server become the primary."""
@@ -112,12 +112,12 @@ class InDjango(Committing):
         return pause_s
 
     def _is_held(self, entry: Any) -> bool:
-        return is_held(self._rows().filter(pk=entry.model.pk))
+        return is_locked(self._rows().filter(pk=entry.model.pk))
 
     def _can_save(self, name: str) -> bool:
         """Unlike a run, a change of an entry also writes the one row that has the time of the last change."""
         changes = self.Changes.objects.using(self._using)
-        return not (is_held(changes) or is_held(self._rows().filter(name=name)))
+        return not (is_locked(changes) or is_locked(self._rows().filter(name=name)))
 
     def setup_schedule(self) -> None:
         """Write `beat_schedule` into the table."""
@@ -175,7 +175,7 @@ class InDjango(Committing):
         if models:
             with self._in_charge(self._atomic()):
                 for model in models:
-                    if is_held(self._rows().filter(pk=model.pk)):
+                    if is_locked(self._rows().filter(pk=model.pk)):
                         self._dirty.add(model.name)
                         continue
                     taken_back = self._rows().filter(pk=model.pk, total_run_count__lt=model.total_run_count)
@@ -186,7 +186,7 @@ class InDjango(Committing):
         return not self._is_sending and bool(super().schedule_changed())
 
     @contextmanager
-    def _transaction_of(self, run: Run) -> Iterator[Writer]:
+    def _transaction_of(self, run: DueRun) -> Iterator[BeatWriter]:
         """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
         with self._atomic() as writer:
             locked = self._rows().select_for_update().filter(pk=run.advanced.model.pk)
@@ -194,18 +194,18 @@ class InDjango(Committing):
             yield writer
 
     @contextmanager
-    def _atomic(self) -> Iterator[Writer]:
+    def _atomic(self) -> Iterator[BeatWriter]:
         with transaction.atomic(self._using, durable=True):
             yield _DjangoWriter(connections[self._using])
 
-    def _save_run(self, _writer: Writer, run: Run) -> Row:
+    def _save_run(self, _writer: BeatWriter, run: DueRun) -> EntryRow:
         run.advanced.save()
         return _row_of(run.advanced.model)
 
-    def _load_rows(self, _stored: Mapping[str, Row]) -> Iterator[Row]:
+    def _load_rows(self, _stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
         """The scheduler itself only loads the entries that can be due within the next hours."""
         related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
-        for model in self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MOST_ENTRIES]:
+        for model in self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MAX_ENTRIES]:
             yield _row_of(model)._replace(error=self._obstacle_of(model))
 
     def _obstacle_of(self, model: Any) -> str | None:
@@ -216,7 +216,7 @@ class InDjango(Committing):
                 maybe_make_aware(model.last_run_at or model.date_changed).astimezone(self.app.timezone)
             )
         except Exception as error:  # noqa: BLE001 - a row can have any text
-            return entries.invalid(error)
+            return entries.invalid_schedule_error(error)
         return None
 
     def _rows(self) -> Any:
@@ -224,10 +224,10 @@ class InDjango(Committing):
         return self.Model._default_manager.using(self._using)  # noqa: SLF001 - it is public
 
 
-def _row_of(model: Any) -> Row:
+def _row_of(model: Any) -> EntryRow:
     try:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule
         schedule = None
     counts_from = model.last_run_at or model.date_changed
-    return entries.row_of(model.name, model.task, schedule, counts_from, model.total_run_count)
+    return entries.make_row(model.name, model.task, schedule, counts_from, model.total_run_count)

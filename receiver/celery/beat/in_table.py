@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
-from receiver.celery.beat.committing import Committing
-from receiver.celery.beat.connections import own_transaction
+from receiver.celery.beat.committing import CommittingScheduler
+from receiver.celery.beat.connections import standalone_transaction
 from receiver.records.beat import entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from contextlib import AbstractContextManager
 
-    from receiver.celery.beat.committing import Run
-    from receiver.records.beat.entries import Row, Writer
+    from receiver.celery.beat.committing import DueRun
+    from receiver.records.beat.entries import BeatWriter, EntryRow
 
 _log: Final = get_logger(__name__)
 
@@ -37,7 +37,7 @@ class _NoFile(dict[str, Any]):
         pass
 
 
-class InTable(Committing):
+class BeatTableScheduler(CommittingScheduler):
     """For `celery.beat.PersistentScheduler` and its subclasses."""
 
     persistence = _NoFile
@@ -45,18 +45,18 @@ class InTable(Committing):
     # it. An entry that comes back later starts anew, as in Celery.
     remember_s = 24 * 3600
 
-    def _transaction_of(self, _run: Run) -> AbstractContextManager[Writer]:
-        return own_transaction()
+    def _transaction_of(self, _run: DueRun) -> AbstractContextManager[BeatWriter]:
+        return standalone_transaction()
 
-    def _save_run(self, writer: Writer, run: Run) -> Row:
+    def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
         row = _row_of(run.advanced)
-        self._require_runs(run, entries.lock_runs(writer, self.turn.scope, row.entry_id))
+        self._require_runs(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))
         return row
 
-    def _load_rows(self, stored: Mapping[str, Row]) -> Iterator[Row]:
+    def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
         known = stored or _rows_in_file(getattr(self, "schedule_filename", None))
         for entry in self.schedule.values():
-            if (row := known.get(entries.id_of(entry.name))) is not None:
+            if (row := known.get(entries.entry_id_of(entry.name))) is not None:
                 zone = entry.default_now().tzinfo
                 entry.last_run_at = row.last_run_at.replace(tzinfo=UTC).astimezone(zone) if zone else row.last_run_at
                 entry.total_run_count = row.runs
@@ -67,15 +67,15 @@ def _obstacle_of(entry: Any) -> str | None:
     try:
         entry.is_due()
     except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
-        return entries.invalid(error)
+        return entries.invalid_schedule_error(error)
     return None
 
 
-def _row_of(entry: Any) -> Row:
-    return entries.row_of(entry.name, entry.task, entry.schedule, entry.last_run_at, entry.total_run_count)
+def _row_of(entry: Any) -> EntryRow:
+    return entries.make_row(entry.name, entry.task, entry.schedule, entry.last_run_at, entry.total_run_count)
 
 
-def _rows_in_file(filename: str | None) -> dict[str, Row]:
+def _rows_in_file(filename: str | None) -> dict[str, EntryRow]:
     """Return what `celery beat` has left in its file, so that the very first turn goes on where that has stopped."""
     if not filename or dbm.whichdb(str(filename)) is None:
         return {}

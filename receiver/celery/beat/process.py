@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from orbit.sdk.runner.processes.messages import Exit, Times
     from orbit.sdk.runner.processes.server import Links
-    from receiver.celery.beat.committing import Committing
+    from receiver.celery.beat.committing import CommittingScheduler
 
 START_S: Final = 60
 """The time for loading the entries, `beat_init` and the first step."""
@@ -45,18 +45,18 @@ class _Works(NamedTuple):
     """The child's message that it has sent all due runs for the first time."""
 
 
-class Ended(NamedTuple):
+class TurnEnded(NamedTuple):
     """The end of a child. Without a `failure`, it has lost the lease, or its entries were out of date."""
 
     failure: str | None
 
 
-def fork_server(celery: Any, scheduler: type[Committing]) -> ForkServer:
+def start_fork_server(celery: Any, scheduler: type[CommittingScheduler]) -> ForkServer:
     """Fork the server for the children. Raises InvalidConfiguration and OSError."""
     return ForkServer(1, partial(_serve, celery, scheduler))
 
 
-class Child:
+class SchedulerProcess:
     """The worker's handle of one child. Its methods raise EOFError and OSError if the fork server has died."""
 
     def __init__(self, server: ForkServer, links: Links) -> None:
@@ -64,12 +64,12 @@ class Child:
         self._of_server, self._of_child = Reader(server.link), Reader(links.jobs)
         self.works = False
         """Whether the scheduler has sent all due runs at least once."""
-        self._last_words: Ended | None = None
+        self._last_words: TurnEnded | None = None
         self._exit: Exit | None = None
 
     @classmethod
     @contextmanager
-    def started(cls, server: ForkServer, scope: Mapping[str, str], token: str) -> Iterator[Child]:
+    def started(cls, server: ForkServer, scope: Mapping[str, str], token: str) -> Iterator[SchedulerProcess]:
         """Start the child for a turn. Call `kill` before this context ends."""
         _allow(server.times, START_S)
         links, far_ends = server.start_child(_SLOT)
@@ -80,7 +80,7 @@ class Child:
         finally:
             links.close()
 
-    async def ended_within(self, seconds: float) -> Ended | None:
+    async def ended_within(self, seconds: float) -> TurnEnded | None:
         """Wait for the child's end, and return it if it has come. Safe to cancel."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -88,7 +88,7 @@ class Child:
         self._read_messages()
         if self._exit is None:
             return None
-        return self._last_words or Ended(_failure_of(self._exit))
+        return self._last_words or TurnEnded(_failure_of(self._exit))
 
     async def kill(self) -> None:
         """Kill the child, and wait until it is gone. Safe to cancel."""
@@ -112,7 +112,7 @@ class Child:
     def _read_messages(self) -> None:
         with suppress(BlockingIOError, EOFError):
             while True:
-                if isinstance(message := self._of_child.next(), Ended):
+                if isinstance(message := self._of_child.next(), TurnEnded):
                     self._last_words = message
                 else:
                     self.works = True
@@ -141,7 +141,7 @@ class _Turn:
         self.token: str
         self.scope, self.token = Reader(links.jobs).next()
 
-    def ticked(self, pause_s: float) -> None:
+    def on_tick(self, pause_s: float) -> None:
         _allow(self._times, pause_s + STEP_S)
         if pause_s and not self._has_rested:
             self._has_rested = True
@@ -150,7 +150,7 @@ class _Turn:
     def end(self, failure: str | None = None) -> NoReturn:
         """MySQL rolls an open transaction back when its connection closes."""
         with suppress(OSError):
-            self._link.sendall(frame(Ended(failure)))
+            self._link.sendall(frame(TurnEnded(failure)))
         flush_streams()
         os._exit(0)
 
@@ -159,7 +159,7 @@ class _Turn:
         self.end(f"{_LATE}, at {portable(line_among(lines[::-1]))}")
 
 
-def _serve(celery: Any, scheduler: type[Committing], links: Links, times: Times, _slot: int) -> None:
+def _serve(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
     scheduler.turn = turn = _Turn(links, times)
     signal.signal(INTERRUPT, turn.end_late)
     celery.set_default()

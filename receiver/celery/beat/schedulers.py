@@ -11,23 +11,23 @@ from celery.utils.imports import load_extension_class_names, symbol_by_name
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.celery.beat.committing import Committing
-from receiver.celery.beat.in_table import InTable
+from receiver.celery.beat.committing import CommittingScheduler
+from receiver.celery.beat.in_table import BeatTableScheduler
 from receiver.celery.messages import encrypted
 from receiver.django.installed import RECEIVER_APP, is_django_app_ready
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
-from receiver.records.beat.entries import shown_name
+from receiver.records.beat.entries import display_name
 
 _OF_DJANGO: Final = "django_celery_beat.schedulers"
 _INSTEAD: Final = "run `celery beat` as a process of its own"
 
 
-def name_of(scheduler: type) -> str:
+def import_path_of(scheduler: type) -> str:
     """Return the name of a class, as `beat_scheduler` has it."""
     return f"{scheduler.__module__}:{scheduler.__qualname__}"
 
 
-def find(given: object) -> Any:
+def import_scheduler(given: object) -> Any:
     """Return the class that a value of `beat_scheduler` names. Raises InvalidConfiguration."""
     try:
         found = symbol_by_name(given, aliases=dict(load_extension_class_names("celery.beat_schedulers")))
@@ -39,12 +39,12 @@ def find(given: object) -> Any:
     return found
 
 
-def committing(scheduler: Any) -> type[Committing]:
+def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
     """Return a subclass of a scheduler that commits each run. Raises InvalidConfiguration."""
     return type(scheduler.__name__, (_mixin_for(scheduler), scheduler), {})
 
 
-def require_key(celery: Any) -> None:
+def require_encryption_key(celery: Any) -> None:
     """Raise InvalidConfiguration if this worker would leave out the runs of encrypted tasks while it is in charge."""
     if (encrypted.has_tasks(celery) or encrypted.has_entries(celery)) and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
@@ -63,23 +63,23 @@ def refuse_revealing_names(celery: Any) -> None:
             option = (entry.get("options") or {}).get(ENCRYPTED)
             if encrypted.is_needed(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
-                    f"the name of the periodic task {shown_name(name)} has its arguments, which are to be encrypted;"
+                    f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"
                     " call add_periodic_task with name="
                 )
 
 
-def _mixin_for(scheduler: Any) -> type[Committing]:
+def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:
     if scheduler is Scheduler or issubclass(scheduler, PersistentScheduler):
-        return InTable
+        return BeatTableScheduler
     if _OF_DJANGO not in sys.modules or not issubclass(scheduler, sys.modules[_OF_DJANGO].DatabaseScheduler):
         raise InvalidConfiguration(
-            f"--beat cannot commit the state of {name_of(scheduler)} with its tasks; use Celery's default scheduler,"
+            f"--beat cannot commit the state of {import_path_of(scheduler)} with its tasks; use Celery's default scheduler,"
             f" django-celery-beat or a subclass of one of them, or {_INSTEAD}"
         )
     if not is_django_app_ready():
         raise InvalidConfiguration(f'--beat with django-celery-beat needs "{RECEIVER_APP}" in INSTALLED_APPS')
     from receiver.celery.beat import in_django
 
-    if reason := in_django.obstacle(scheduler.Model):
+    if reason := in_django.find_database_problem(scheduler.Model):
         raise InvalidConfiguration(f"--beat cannot commit the runs of django-celery-beat: {reason}; {_INSTEAD}")
-    return in_django.InDjango
+    return in_django.DjangoTableScheduler

@@ -22,7 +22,7 @@ from orbit.runtime.settings import unless_blank
 from receiver.celery.sending import alone
 from receiver.django.installed import receiver_name
 from receiver.records.beat import entries
-from receiver.records.beat.lease import LEASE_NAME, OF_ALL_QUEUES, lease_of
+from receiver.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
 from receiver.records.state import RECEIVED_QUEUES
 
 LOOK_S: Final = 60
@@ -38,7 +38,7 @@ _workers: dict[tuple[str, str], str] = {}
 """The worker that sends an entry, by the entry's id and task."""
 
 
-def warn_of_workers() -> None:
+def warn_about_duplicate_entry() -> None:
     """Log an error if a worker with --beat has an entry with the same name and task. Call this while beat sends one."""
     global _next_look_at, _workers  # noqa: PLW0603 - a process has one beat
     if _OF_WORKER in sys.modules or (entry := _entry_being_sent()) is None or entry.task == _CLEANUP:
@@ -47,12 +47,12 @@ def warn_of_workers() -> None:
         _next_look_at, _workers = time.monotonic() + LOOK_S, {}
         with suppress(OperationalError):  # a sender's account need not read these tables
             _workers = _read_workers()
-    if worker := _workers.pop((entries.id_of(entry.name), entry.task), None):
+    if worker := _workers.pop((entries.entry_id_of(entry.name), entry.task), None):
         _standard_log.error(
             "The worker %s runs a scheduler too, and both send the entry %s. Remove it from one of them, or stop celery"
             " beat if the worker has all of its entries.",
             worker,
-            entries.shown_name(entry.name),
+            entries.display_name(entry.name),
         )
 
 
@@ -65,7 +65,9 @@ def _entry_being_sent() -> Any:
 
 def _read_workers() -> dict[tuple[str, str], str]:
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
-    leases = (lease_of(*row) for row in alone.fetch(OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME}))
+    leases = (
+        parse_lease(*row) for row in alone.fetch(READ_LEASES_OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME})
+    )
     workers = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
     if not workers:
         return {}
@@ -73,5 +75,5 @@ def _read_workers() -> dict[tuple[str, str], str]:
     return {
         (row.entry_id, row.task): workers
         for (queue_id,) in alone.fetch(RECEIVED_QUEUES.sql().decode(), {})
-        for row in entries.read(reader, {"consumer_name": name, "queue_id": queue_id}, remember_s=0).values()
+        for row in entries.read_rows(reader, {"consumer_name": name, "queue_id": queue_id}, remember_s=0).values()
     }

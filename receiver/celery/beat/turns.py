@@ -14,7 +14,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.tables import check_tables
 from receiver.celery.beat import schedulers
-from receiver.celery.beat.process import Child, fork_server
+from receiver.celery.beat.process import SchedulerProcess, start_fork_server
 from receiver.records.beat import lease
 from receiver.records.beat.lease import LEASE_S, read_lease
 from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
@@ -37,18 +37,18 @@ CALL_S: Final = 4.0
 _log: Final = get_logger(__name__)
 
 
-class Beat:
+class BeatRunner:
     """A worker's part in running the scheduler. It forks, so make it before any thread. Raises InvalidConfiguration."""
 
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
-            found = schedulers.find(scheduler)
-        schedulers.require_key(celery)
+            found = schedulers.import_scheduler(scheduler)
+        schedulers.require_encryption_key(celery)
         schedulers.refuse_revealing_names(celery)
-        committing = schedulers.committing(found)
-        self._candidate = lease.Candidate(worker, schedulers.name_of(found))
+        committing = schedulers.make_committing_class(found)
+        self._candidate = lease.Candidate(worker, schedulers.import_path_of(found))
         try:
-            self._server = fork_server(celery, committing)
+            self._server = start_fork_server(celery, committing)
         except InvalidConfiguration:
             raise InvalidConfiguration("--beat needs fork(), so it works neither on Windows nor with gevent") from None
 
@@ -115,7 +115,7 @@ class _Turns:
             found = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=CALL_S)
             if lease.is_available(found, self._token):
                 self._may_have_lease = True  # also if the COMMIT gets no answer
-                take = partial(lease.take, scope=self._scope, token=self._token, candidate=self._candidate)
+                take = partial(lease.acquire, scope=self._scope, token=self._token, candidate=self._candidate)
                 self._may_have_lease = await self._writer.run(take, budget_s=CALL_S)
             else:
                 self._may_have_lease = False
@@ -127,7 +127,7 @@ class _Turns:
 
     async def _have_turn(self) -> str | None:
         """Run the child until it ends or the lease is lost, and return its failure."""
-        with Child.started(self._server, self._scope, self._token) as child:
+        with SchedulerProcess.started(self._server, self._scope, self._token) as child:
             try:
                 while (ended := await child.ended_within(RENEW_S)) is None:
                     if not await self._renew(works=child.works):
@@ -152,7 +152,7 @@ class _Turns:
         token, self._token = self._token, uuid4().hex
         may_have_lease, self._may_have_lease = self._may_have_lease, False
         if may_have_lease:
-            give_up = partial(lease.give_up, scope=self._scope, token=token, failure=failure)
+            give_up = partial(lease.release, scope=self._scope, token=token, failure=failure)
             with suppress(DatabaseError):  # then the lease ends by itself
                 await self._writer.run(give_up, budget_s=CALL_S)
 

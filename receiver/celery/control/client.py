@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.celery.control.replies import reply_message
+from receiver.celery.control.replies import make_reply_message
 from receiver.celery.messages.conversion import received
 from receiver.celery.sending import revoking
 from receiver.celery.sending.refused import check_offered
@@ -25,7 +25,7 @@ _EXPECTED: Final[ContextVar[Replies | None]] = ContextVar("receiver_celery_repli
 """kombu publishes a command on one channel, and then collects its replies on another one, in the same thread."""
 
 
-def publish(celery: Any, exchange: str, message: Message) -> None:
+def publish_command(celery: Any, exchange: str, message: Message) -> None:
     """Send a command. Raises NotOffered, the errors of wrong settings, and kombu's OperationalError.
 
     A revocation commits with the caller's transaction. Any other command commits at once, because its caller may wait
@@ -53,4 +53,4 @@ def take_replies() -> Replies | None:
 
 def _confirm_revocation(celery: Any, ticket: str) -> Replies:
     """No worker could answer, because the revocation may not be committed yet. It also holds if none is running."""
-    yield reply_message(celery.control.mailbox, ticket, _REVOKED)
+    yield make_reply_message(celery.control.mailbox, ticket, _REVOKED)

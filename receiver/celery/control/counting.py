@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.settings import ConsumeSettings
 
-COMMAND: Final = "outbox_count_waiting"
+COUNT_COMMAND: Final = "outbox_count_waiting"
 """The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
 ANSWER_S: Final = 2.0
 _LOOK_AGAIN_S: Final = 0.1
@@ -41,7 +41,7 @@ class NotCounted(OperationalError, OSError):  # type: ignore[misc]  # - kombu sh
     """The database cannot be asked. Applications catch either class for a broker that is away."""
 
 
-def count(name: str) -> int:
+def count_waiting_tasks(name: str) -> int:
     """Return the number of waiting tasks in any process. This blocks, and raises NotCounted."""
     try:
         told = _ask_worker(name)
@@ -90,7 +90,9 @@ def _ask_worker(name: str) -> int | None:
     if celery is None:
         return None
     with suppress(NotOffered):  # the table for remote control is missing or hidden
-        for reply in celery.control.broadcast(COMMAND, {"queue": name}, [COMMAND], reply=True, timeout=ANSWER_S):
+        for reply in celery.control.broadcast(
+            COUNT_COMMAND, {"queue": name}, [COUNT_COMMAND], reply=True, timeout=ANSWER_S
+        ):
             return next((answer.get("ok") for answer in reply.values()), None)
     return None
 

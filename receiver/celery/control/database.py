@@ -17,7 +17,7 @@ from orbit.mysql.connection.primary import is_on_primary
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
-from receiver.celery.control.replies import text_of
+from receiver.celery.control.replies import serialize_message
 from receiver.celery.database import database_variables
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
@@ -47,7 +47,7 @@ _AMBIGUOUS: Final = f"several queues use this database, so set {QUEUE_VARIABLE} 
 def write_command(exchange: str, message: Message) -> None:
     """Commit a command. Raises NotOffered, and kombu's OperationalError, after which the command may be there."""
     queue_id = configured_queue()
-    row = table.new_row(queue_id, exchange, text_of(message))
+    row = table.new_row(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
-    from receiver.celery.control.node import Node, Reply
+    from receiver.celery.control.node import ControlNode, Reply
     from receiver.settings import ConsumeSettings
 
 POLL_S: Final = 0.35
@@ -43,7 +43,7 @@ class Listener:
 
     def __init__(
         self,
-        node: Node,
+        node: ControlNode,
         settings: ConsumeSettings,
         lanes: LanePool,
         *,

@@ -16,7 +16,7 @@ from kombu.utils import json
 from orbit.sdk.usercode.django import fresh_connections
 from receiver.celery import backend
 from receiver.celery.control import counting, peers
-from receiver.celery.control.replies import reply_message, text_of
+from receiver.celery.control.replies import make_reply_message, serialize_message
 from receiver.celery.messages.conversion import received
 from receiver.celery.sending import revoking
 from receiver.celery.sending.refused import check_offered
@@ -34,7 +34,7 @@ class Reply(NamedTuple):
     text: str
 
 
-class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
+class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     """One worker in Celery's mailbox, for one command at a time.
 
     `running` returns the message, the process id and the start time of each running task. `count_waiting` returns the
@@ -65,7 +65,7 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
 
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
         """Run a command that is meant for this worker. Every worker is meant by a count."""
-        if body.get("destination") == [counting.COMMAND]:
+        if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
         return super().handle_message(body, message)
 
@@ -74,9 +74,9 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         check_offered(method)
         if method in revoking.METHODS:
             return nok("a revocation is written by its sender")
-        if peers.is_question(method, arguments):
-            return peers.answer(self._celery, has_backend=backend.is_used_by(self._celery))
-        if method == counting.COMMAND:
+        if peers.is_peer_query(method, arguments):
+            return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
+        if method == counting.COUNT_COMMAND:
             return ok(self._count_waiting(arguments["queue"]))
         return self._handle_celerys(method, arguments)
 
@@ -97,10 +97,10 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     def reply(self, data: dict[str, object], *, ticket: str, **_: object) -> None:
         """Keep the reply for the listener, which writes it on one of the receiver's connections."""
         try:
-            text = text_of(reply_message(self.mailbox, ticket, data))
+            text = serialize_message(make_reply_message(self.mailbox, ticket, data))
         except (EncodeError, ValueError) as error:
             refusal = {self.hostname: nok(f"the reply cannot be sent: {error}")}
-            text = text_of(reply_message(self.mailbox, ticket, refusal))
+            text = serialize_message(make_reply_message(self.mailbox, ticket, refusal))
         self._reply = Reply(ticket, text)
 
     def _active(self, *, safe: bool) -> list[dict[str, Any]]:

@@ -21,29 +21,29 @@ _QUESTION: Final = {_MARK: True, "taskinfoitems": ["_"]}
 """No task has this attribute, so Celery adds nothing to the names."""
 
 
-class Peers(NamedTuple):
+class IncompatibleWorkers(NamedTuple):
     """The names of the workers that have one of our tasks, but not our backend. `old` ones have release 0.6.0."""
 
     old: list[str]
     with_other_backend: list[str]
 
 
-def ask(celery: Any) -> Peers:
+def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
     """This blocks, and raises what Celery's `broadcast` raises."""
-    return peers_in(celery.control.broadcast(METHOD, _QUESTION, reply=True, timeout=ANSWER_S), _own_tasks(celery))
+    return parse_replies(celery.control.broadcast(METHOD, _QUESTION, reply=True, timeout=ANSWER_S), _own_tasks(celery))
 
 
-def is_question(method: str, arguments: Mapping[str, Any]) -> bool:
+def is_peer_query(method: str, arguments: Mapping[str, Any]) -> bool:
     """Whether a command comes from `ask`."""
     return method == METHOD and _MARK in arguments
 
 
-def answer(celery: Any, *, has_backend: bool) -> dict[str, object]:
+def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
     """Return a worker's reply."""
     return {"tasks": sorted(_own_tasks(celery)), "has_backend": has_backend}
 
 
-def peers_in(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> Peers:
+def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> IncompatibleWorkers:
     """Read the replies. A worker without any of these tasks belongs to another application. No I/O."""
     old, with_other_backend = set(), set()
     for reply in replies:
@@ -53,7 +53,7 @@ def peers_in(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) ->
                     old.add(name)
                 case {"has_backend": False, "tasks": list(theirs)} if any(one in tasks for one in theirs):
                     with_other_backend.add(name)
-    return Peers(sorted(old), sorted(with_other_backend))
+    return IncompatibleWorkers(sorted(old), sorted(with_other_backend))
 
 
 def _own_tasks(celery: Any) -> set[str]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message
 
 
-def reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> Message:
+def make_reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> Message:
     """Raises kombu's EncodeError if the mailbox's serializer cannot write the reply."""
     content_type, encoding, body = serialization.dumps(by_node, mailbox.serializer)
     return {
@@ -29,7 +29,7 @@ def reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> M
     }
 
 
-def text_of(message: Message) -> str:
+def serialize_message(message: Message) -> str:
     """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
     text: str = json.dumps(message)
     if len(text) > MESSAGE_BYTES:

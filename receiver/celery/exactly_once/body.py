@@ -30,7 +30,7 @@ from receiver.celery.sending import collecting, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.celery.sending.writing import holding_successors
 from receiver.celery.tracer import awaiting, errbacks
-from receiver.celery.tracer.run import COMMITTED, Run
+from receiver.celery.tracer.run import COMMITTED, TracedRun
 from receiver.handler.guard import NotAllowed
 from receiver.handler.router import NoRoute
 from receiver.inbox.attempts import Retrying, attempt_of
@@ -84,14 +84,14 @@ def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -
     from receiver.flows.conclusion import add_end  # a process that only defines tasks needs no lane
     from receiver.handler.transaction import call_of
 
-    end, before = packing.unbounded(collector)
+    end, before = packing.pack_without_limit(collector)
     for writes in before:
         writing.write_row(None, writes)
     if not collector.is_empty:
         add_end(call_of(tx).dbapi.transaction, event, end)
 
 
-class _BodyRun(Run):
+class _BodyRun(TracedRun):
     def execute_body(
         self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
     ) -> dict[str, Any] | None:
@@ -104,13 +104,13 @@ class _BodyRun(Run):
         from receiver.celery.exactly_once import pending  # a process that only defines tasks needs no SQLAlchemy
 
         task = self._task
-        self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
+        self._request_dict["retries"] = (self._request_dict.get("retries") or 0) + max(attempt - 1, 0)
         function = partial(_map, task, partial(called, **more)) if task.name in MAPS else partial(task, **more)
 
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
-                task.before_start(*self._arguments[:3])
-                value = function(*errbacks.arguments_for(task, self._context, args), **kwargs)
+                task.before_start(*self._tracer_arguments[:3])
+                value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAPS else [value])
                 if quiet.has_listeners(task):  # otherwise Celery would drop the changes too, which the task may mean
                     sessions.note_return()
@@ -125,7 +125,7 @@ class _BodyRun(Run):
 
         began = time.monotonic()
         # An exception drops the successors, and so the message of a retry.
-        with self._passing_on(), holding_successors(self._context), pending.watching() as sessions:
+        with self._propagating_first_sent(), holding_successors(self._request_dict), pending.watching() as sessions:
             try:
                 self._trace(body, eager=True)
             except _Ended as ended:
@@ -144,7 +144,7 @@ class _BodyRun(Run):
         """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
         stack = ExitStack()
         stack.enter_context(collecting.into(collector))
-        stack.enter_context(self._following(key, collector.task_id))
+        stack.enter_context(self._tracking_steps(key, collector.task_id))
         return stack
 
     def _continue_with(self, value: object) -> None:
@@ -163,19 +163,19 @@ class _BodyRun(Run):
             link.apply_async((value,), **options)
         if request.chain:
             task.app.signature(request.chain[-1]).apply_async((value,), chain=request.chain[:-1], **options)
-        task.backend.mark_as_done(request.id, value, request, self._stores)
+        task.backend.mark_as_done(request.id, value, request, self._stores_result)
 
     def _end_with(self, value: object) -> dict[str, Any]:
         """Return the `end` that announces a success. Raises EncodeError."""
-        app, context = self._task.app, self._context
+        app, context = self._task.app, self._request_dict
         following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
         serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
-        is_stored = self._stores or bool(context.get("chord"))
+        is_stored = self._stores_result or bool(context.get("chord"))
         return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
 
 
 def _refuse_coroutines(returned: Any) -> None:
-    if coroutines := [value for value in returned if awaiting.is_unstarted(value)]:
+    if coroutines := [value for value in returned if awaiting.is_unstarted_coroutine(value)]:
         for coroutine in coroutines:
             coroutine.close()
         raise NotAllowed(_IS_ASYNC)

@@ -27,8 +27,8 @@ from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_of
 from receiver.celery.messages import concurrency, encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
-from receiver.encryption.cipher import digests_of
-from receiver.encryption.messages import ciphertext_in, decrypted
+from receiver.encryption.cipher import argument_digests
+from receiver.encryption.messages import decrypt_message, find_ciphertext
 from receiver.outbox.keys import DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
@@ -128,7 +128,7 @@ def stored_in(payload: bytes) -> Message:
 
 def message_in(payload: bytes) -> Message:
     """Like `stored_in`, but decrypt the message. Raises what `decrypt` raises."""
-    return decrypted(stored_in(payload), json.loads)
+    return decrypt_message(stored_in(payload), json.loads)
 
 
 def submission(celery: Any, message: Message) -> Submission:
@@ -294,7 +294,7 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
     if isinstance(key, DerivedKey):
         lasting = _lasting_part(message).encode()
         is_secret = message.get(ENCRYPTED) is True
-        labels[DIGEST_LABEL] = digests_of(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
+        labels[DIGEST_LABEL] = argument_digests(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
     stored = encrypted.stored(message)
     version = version_of(message["queue"]) if shared_name else "v1"
     common["version"] = version_with(encrypted.key_id_for(stored), version)
@@ -314,7 +314,7 @@ def _lasting_part(message: Message) -> str:
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
         end = {name: one for name, one in end.items() if name != values.EXACT}
         # A key names the task, whose message a restore may have removed since. An outline has no arguments.
-        if "key" in end or ciphertext_in(message):
+        if "key" in end or find_ciphertext(message):
             return _ADDRESS.sub(">", ascii(end))
     arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
     return _ADDRESS.sub(">", ascii((arguments, end)))

@@ -18,8 +18,8 @@ from kombu.utils import json
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.celery.messages import envelope, first_sent, steps
 from receiver.encryption.cipher import encrypt, key_id_of
-from receiver.encryption.keys import configured_keys, encrypts_all, is_wanted
-from receiver.encryption.messages import ciphertext_in
+from receiver.encryption.keys import configured_keys, encrypts_all, should_encrypt
+from receiver.encryption.messages import find_ciphertext
 from receiver.handler.current import CURRENT
 from receiver.handler.secrecy import SECRECY, Secrecy, note_decrypted, within
 
@@ -146,7 +146,7 @@ def option_of(task: object) -> object:
 
 def _has_option(celery: Any, name: str, of_call: object) -> bool:
     given = (of_call, option_of(celery.tasks.get(name)))
-    return is_wanted(name, next(filter(_is_meant_for_us, given), None))
+    return should_encrypt(name, next(filter(_is_meant_for_us, given), None))
 
 
 def _is_meant_for_us(value: object) -> bool:
@@ -197,7 +197,7 @@ def stored_end(end: Mapping[str, object]) -> dict[str, object]:
 
 def key_id_for(stored_message: Message) -> str | None:
     """Return the id of the key that a worker needs for a stored message, or None if it is plain."""
-    ciphertext = ciphertext_in(stored_message) or ciphertext_in(stored_message.get("end"))
+    ciphertext = find_ciphertext(stored_message) or find_ciphertext(stored_message.get("end"))
     return stored_message.get(KEY_ID) if ciphertext is None else key_id_of(ciphertext)
 
 

@@ -9,7 +9,7 @@ from receiver.app.encrypted import encrypting_failures, result_for
 from receiver.app.exactly_once import hands_back
 from receiver.celery.messages import encrypted
 from receiver.celery.tracer import receipts
-from receiver.celery.tracer.run import NON_FINAL_CODES, continued_members
+from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
 from receiver.flows.end import End, result_with
 
 
@@ -20,8 +20,8 @@ def without_end(work: Callable[[], object], context: TaskContext) -> object:
     except Withdrawn as stop:
         # After a crash, Orbit gives all but a success to an operator, although a retry goes on with the work. A
         # receiver of 0.6.0 would refuse this result, but none runs an application that uses `once`.
-        if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.is_used():
-            return result_with(End(), context.task_id, **continued_members(stop))
+        if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
+            return result_with(End(), context.task_id, **continuation_fields(stop))
         raise
 
 

@@ -22,22 +22,22 @@ _IDS_AT_ONCE: Final = 200
 _AHEAD: Final[ContextVar[_ReadAhead | None]] = ContextVar("receiver_celery_read_ahead", default=None)
 
 
-def read(query: str, ids: Sequence[str], **more: object) -> Iterable[tuple[str, str]]:
+def read_in_batches(query: str, ids: Sequence[str], **more: object) -> Iterable[tuple[str, str]]:
     """Yield the stored ids that a query of `results` finds, with their contents. A batch takes one round trip."""
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
     for start in range(0, len(ids), _IDS_AT_ONCE):
-        values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK, **more}
+        values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK_PART, **more}
         for result_id, content in alone.fetch(query, values):
             yield result_id, content.decode()
 
 
-def content_of(result_id: str) -> str | None:
+def read_content(result_id: str) -> str | None:
     """Return the content of a task's row, or None if it has none."""
     if (ahead := _AHEAD.get()) is not None:
         ahead.read_from(result_id)
         if result_id in ahead.contents:
             return ahead.contents.pop(result_id)
-    return dict(read(results.READ, [result_id])).get(result_id)
+    return dict(read_in_batches(results.READ, [result_id])).get(result_id)
 
 
 class _ReadAhead:
@@ -59,9 +59,9 @@ class _ReadAhead:
         ids = list(self._unread)
         batch = ids[ids.index(result_id) :][:_IDS_AT_ONCE]
         if self._waits:
-            self.contents.update(read(results.READ_READY, batch, states=tuple(states.READY_STATES)))
+            self.contents.update(read_in_batches(results.READ_READY, batch, states=tuple(states.READY_STATES)))
         else:
-            self.contents.update(dict.fromkeys(batch) | dict(read(results.READ, batch)))
+            self.contents.update(dict.fromkeys(batch) | dict(read_in_batches(results.READ, batch)))
         for member_id in batch:
             del self._unread[member_id]
 

@@ -23,7 +23,7 @@ from receiver.celery import failures
 from receiver.celery.messages import encrypted, first_sent, steps, values
 from receiver.celery.messages.conversion import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.results import unlock
-from receiver.celery.results.members import fail_unreached, last_tasks_of, tasks_of
+from receiver.celery.results.members import fail_unreached_steps, requests_for_all_tasks, requests_for_last_tasks
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.transactional import is_transactional
 from receiver.outbox.keys import key_for
@@ -48,7 +48,7 @@ _celerys_log: Final = get_logger("celery.backends.base")
 """Where the backends of Celery itself report the failure of a chord. It has no events of ours."""
 
 
-def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
+def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
     """Write a chord's join and its blocked task, with the transaction that the callback would have.
 
     Return the function that writes its size in the same way. Raises what `writing.write` raises.
@@ -67,7 +67,7 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         # Celery wraps a generator in a subclass of list, which must not be used up here. As with Redis, the groups
         # among its members then lose their shape.
         "shape": _shape_of(members) if type(members) is list else None,
-        "request": unlock.request_for(celery, group_id, callback),
+        "request": unlock.build_request(celery, group_id, callback),
     }
     about = {"headers": {"task": _first_name(callback), "id": callback_id}, **first_sent.members_for(headers, step_id)}
     if encrypted.is_needed(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
@@ -106,7 +106,7 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
     writing.write_row(None, [added], joins=is_transactional(celery, ANNOUNCE))
 
 
-def finish(celery: Any, message: Message, collector: Collector, key: str) -> None:
+def finish_chord(celery: Any, message: Message, collector: Collector, key: str) -> None:
     """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
     end = message["end"]
     callback = signature(values.decode(end["callback"], celery.conf), app=celery)
@@ -117,7 +117,7 @@ def finish(celery: Any, message: Message, collector: Collector, key: str) -> Non
         first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
     ):
         work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
-        unlock.trace(celery, end["request"], (end["chord"], callback), work)
+        unlock.run_as_unlock_task(celery, end["request"], (end["chord"], callback), work)
 
 
 def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
@@ -135,7 +135,7 @@ def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector
         _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
         collector.never_sent = frozenset(steps.ids_in(callback))
         backend.chord_error_from_stack(callback, error)
-        fail_unreached(backend.app, following)
+        fail_unreached_steps(backend.app, following)
         if key == end["key"]:  # no member has failed, so nothing else would tell a person
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
 
@@ -144,7 +144,7 @@ def _revoke(backend: Any, following: Sequence[Any]) -> None:
     """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
     for step in following:
         # Only the last tasks report to a chord. The chords of the earlier ones have never been sent.
-        requests = {request.id: request for request in (*tasks_of(step), *last_tasks_of(step))}
+        requests = {request.id: request for request in (*requests_for_all_tasks(step), *requests_for_last_tasks(step))}
         for request in requests.values():
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)
 
@@ -172,7 +172,7 @@ def _send(backend: Any, callback: Any, chord: str, members: list[str], shape: li
     last = metas.get(members[-1], {}) if members else {}
     try:
         # Redis sends the callback from the member that ends last, which so becomes its parent.
-        with unlock.on_behalf_of(backend.app, last.get("task_id"), last.get("root_id")):
+        with unlock.using_parent(backend.app, last.get("task_id"), last.get("root_id")):
             callback.delay(arguments)
     except OperationalError:
         raise
@@ -186,7 +186,7 @@ def _outcomes(backend: Any, chord: str, ids: list[str], *, succeeded: bool) -> I
     A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
     """
     missing = set(ids)
-    for part in (results.part_for(chord), results.TASK):
+    for part in (results.chord_copy_part(chord), results.TASK_PART):
         for member, content in backend.read(results.READ_ALSO_EXPIRED, sorted(missing), part=part):
             meta = backend.meta_in(content)
             if (meta["status"] == states.SUCCESS) == succeeded:

@@ -9,7 +9,7 @@ _BASE64: Final = "base64 "
 _ENCRYPTED: Final = "encrypted "
 
 
-def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
+def encode_content(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
     """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
     if is_encrypted:
         return _ENCRYPTED + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
@@ -18,7 +18,7 @@ def content_of(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
     return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
 
 
-def serialized_in(content: str) -> str | bytes:
+def decode_content(content: str) -> str | bytes:
     """Undo `content_of`. Raises what `decrypt` raises."""
     if has_ciphertext(content):
         return decrypt(content.removeprefix(_ENCRYPTED))

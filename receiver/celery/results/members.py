@@ -38,33 +38,33 @@ def collector_for(celery: Any, request: Any) -> Iterator[Collector]:
     yield collector
     if celery in celery_apps():  # with another transport, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
-        end, pieces = packing.packed(collector, headers, packing.ROOM)
+        end, pieces = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
         for writes in pieces:
             alone.commit(None, large.beforehand(writes))
-        alone.commit(*writing.rows_of(packing.carrier(end, headers)))
+        alone.commit(*writing.rows_of(packing.make_carrier_task(end, headers)))
 
 
-def report(collector: Collector, request: Any, *, succeeded: bool) -> None:
+def report_member(collector: Collector, request: Any, *, succeeded: bool) -> None:
     """Add a member's report. A join counts each member once, however often it reports."""
     secondhand = collector.secondhand or request.id != collector.celery_id
     position = getattr(request, "group_index", None)
     collector.members.append(Member(stored_id(request.group), stored_id(request.id), succeeded, position, secondhand))
 
 
-def fail_unreached(celery: Any, signatures: Iterable[Mapping[str, Any]] | None) -> None:
+def fail_unreached_steps(celery: Any, signatures: Iterable[Mapping[str, Any]] | None) -> None:
     """Count these steps, which will not be sent, as failed in the chords that wait for them.
 
     Celery only does so for some. It skips a step whose id is already revoked or has failed, the tasks of a group, and
     the callback of a failed chord. With Redis, their chords wait for ever.
     """
     for signature in signatures or ():
-        for request in last_tasks_of(signature):
+        for request in requests_for_last_tasks(signature):
             if request.chord and request.group:
                 with collector_for(celery, request) as collector:
-                    report(collector, request, succeeded=False)
+                    report_member(collector, request, succeeded=False)
 
 
-def last_tasks_of(signature: Mapping[str, Any], outer: Mapping[str, Any] | None = None) -> Iterator[Any]:
+def requests_for_last_tasks(signature: Mapping[str, Any], outer: Mapping[str, Any] | None = None) -> Iterator[Any]:
     """Yield a request for each task with which a frozen signature ends. `outer` has options of the canvas around it."""
     own = signature.get("options") or {}
     options = {**(outer or {}), **{name: own[name] for name in _MEMBERSHIP if own.get(name) is not None}}
@@ -80,17 +80,17 @@ def last_tasks_of(signature: Mapping[str, Any], outer: Mapping[str, Any] | None 
                 yield Context(options, id=own["task_id"], task=signature["task"], group=options.get("group_id"))
             return
     for step in filter(None, inner):
-        yield from last_tasks_of(step, options)
+        yield from requests_for_last_tasks(step, options)
 
 
-def tasks_of(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
+def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
     """Yield a request for each task in one or more frozen signatures, but not for links. No request names a chord."""
     if not isinstance(canvas, Mapping):
         for signature in canvas or ():
-            yield from tasks_of(signature)
+            yield from requests_for_all_tasks(signature)
     elif canvas.get("subtask_type") in {"chain", "group"}:
-        yield from tasks_of(canvas["kwargs"]["tasks"])
+        yield from requests_for_all_tasks(canvas["kwargs"]["tasks"])
     elif canvas.get("subtask_type") == "chord":
-        yield from tasks_of([canvas["kwargs"]["header"], canvas["kwargs"]["body"]])
+        yield from requests_for_all_tasks([canvas["kwargs"]["header"], canvas["kwargs"]["body"]])
     elif task_id := (canvas.get("options") or {}).get("task_id"):
         yield Context(id=task_id, task=canvas["task"])

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 CARRIED: Final = "CARRIED"
 """The `state` in the `end` of a task that carries a part of another one's end."""
 
-ROOM: Final = Limits().result_bytes - 32 * KIB
+AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
 """The bytes for an end and a value. The rest of a result is for its mark, and for the details of a failure."""
-_PAYLOAD_BYTES: Final = ROOM // 4
+_PAYLOAD_BYTES: Final = AVAILABLE_BYTES // 4
 """If the end does not fit, a larger message is written beforehand. Escaping can double it within a part."""
 _CONTENT_BYTES: Final = 4 * KIB
 _CARRIER_BYTES: Final = 4 * KIB
@@ -45,20 +45,20 @@ class Packed(NamedTuple):
     before: list[list[Write]]
 
 
-def size_of(part: object) -> int:
+def encoded_size(part: object) -> int:
     """Return the bytes that an end, or a part of it, needs in a result."""
     return len(msgspec.json.encode(part))
 
 
-def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
+def pack(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
     """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
     plain_size = sum(len(one.content) for one in collector.states.values())
     plain_size += sum(len(one.task.payload) for one in collector.sent)
-    if plain_size <= room and size_of((plain := _whole(collector)).end) <= room:
+    if plain_size <= room and encoded_size((plain := _whole(collector)).end) <= room:
         return plain
     end, before = _whole(collector, content_bytes=min(_CONTENT_BYTES, room // 8), payload_bytes=_PAYLOAD_BYTES)
     own = results.stored_id(collector.celery_id)
-    while size_of(end) > room:
+    while encoded_size(end) > room:
         staying = End(
             states=[one for one in end.states if one.id == own],
             members=[one for one in end.members if one.id == own],
@@ -66,7 +66,7 @@ def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packe
             at=end.at,
         )
         # A member that ends before its chord is written would make that look lost.
-        has_room_for_chords = size_of(staying) + size_of(end.chords) + _CARRIER_BYTES <= room
+        has_room_for_chords = encoded_size(staying) + encoded_size(end.chords) + _CARRIER_BYTES <= room
         staying.chords = end.chords if has_room_for_chords else []
         moving = [
             *(one for one in end.states if one.id != own),
@@ -76,20 +76,20 @@ def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packe
         ]
         parts = list(_parts(moving, end))
         if has_room_for_chords or not end.chords:
-            carriers = [writing.rows_of(carrier(part, headers), by_reference=True) for part in parts]
+            carriers = [writing.rows_of(make_carrier_task(part, headers), by_reference=True) for part in parts]
             first = carriers
         else:
             carriers = _one_after_the_other(parts, headers)
             first = carriers[:1]
         staying.steps = [step_of(row) for row, _ in first]
-        if size_of(staying) >= size_of(end):
+        if encoded_size(staying) >= encoded_size(end):
             break  # a task that carries it is no smaller
         before += [writes for _, writes in carriers]
         end = staying
     return Packed(end, before)
 
 
-def unbounded(collector: Collector) -> Packed:
+def pack_without_limit(collector: Collector) -> Packed:
     """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
     return _whole(collector)
 
@@ -103,7 +103,7 @@ def _whole(
     for state in collector.states.values():
         content = state.content
         if len(content) > content_bytes:
-            content, pieces = results.in_pieces(state.id, content)
+            content, pieces = results.split_into_pieces(state.id, content)
             before += [[piece] for piece in pieces]
         end.states.append(msgspec.structs.replace(state, content=content))
     for sent in collector.sent:
@@ -122,28 +122,28 @@ def _one_after_the_other(parts: list[End], headers: Mapping[str, Any]) -> list[R
     carriers: list[Rows] = []
     for part in reversed(parts):
         part.steps += [step_of(row) for row, _ in carriers[:1]]
-        carriers.insert(0, writing.rows_of(carrier(part, headers), by_reference=True))
+        carriers.insert(0, writing.rows_of(make_carrier_task(part, headers), by_reference=True))
     return carriers
 
 
 def _parts(moving: list[Any], of: End) -> Iterator[End]:
     part, size = End(at=of.at), 0
     for one in moving:
-        if size and size + size_of(one) > ROOM:
+        if size and size + encoded_size(one) > AVAILABLE_BYTES:
             yield part
             part, size = End(at=of.at), 0
         lists: dict[type, list[Any]] = {State: part.states, Member: part.members, Chord: part.chords, Step: part.steps}
         lists[type(one)].append(one)
-        size += size_of(one) + 1
+        size += encoded_size(one) + 1
     yield part
 
 
-def carrier(part: End, headers: Mapping[str, Any]) -> Submission:
+def make_carrier_task(part: End, headers: Mapping[str, Any]) -> Submission:
     """Return the task whose result has this end. `headers` are those of the task that has ended."""
     about = {"headers": {name: headers[name] for name in ("task", "id")}}
     return for_any_worker(about, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id())
 
 
-def carried_in(end: Mapping[str, Any]) -> End:
+def unpack_carried_part(end: Mapping[str, Any]) -> End:
     """Undo `carrier`."""
     return msgspec.convert(end["part"], End)

@@ -16,8 +16,8 @@ from receiver.app.exactly_once import hands_back
 from receiver.celery.messages import encrypted, large
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
-from receiver.celery.tracer.run import NON_FINAL_CODES, continued_members
-from receiver.encryption.cipher import length_for
+from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
+from receiver.encryption.cipher import max_ciphertext_length
 from receiver.flows.end import End, result_with
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.celery.sending.collecting import Collector
 
 
-def with_end(
+def run_and_attach_completion(
     work: Callable[[], object],
     collector: Collector,
     headers: Mapping[str, Any],
@@ -45,7 +45,9 @@ def with_end(
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
             # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
             # further attempts, and its retry is one.
-            return result_with(_written(collector, headers, packing.ROOM), context.task_id, **continued_members(stop))
+            return result_with(
+                _written(collector, headers, packing.AVAILABLE_BYTES), context.task_id, **continuation_fields(stop)
+            )
         if encrypted.is_running() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise
@@ -57,19 +59,19 @@ def with_end(
         if keeps_value:
             return [value]  # the runner refuses it, and says why
         text = b""
-    if len(text) > packing.ROOM // 4 and not keeps_value:
+    if len(text) > packing.AVAILABLE_BYTES // 4 and not keeps_value:
         text = b""
     if text and encrypted.is_running():
-        end = _written(collector, headers, packing.ROOM - length_for(len(text)))
+        end = _written(collector, headers, packing.AVAILABLE_BYTES - max_ciphertext_length(len(text)))
         return result_with(end, context.task_id, **members_for(text))
-    end = _written(collector, headers, packing.ROOM - len(text))
+    end = _written(collector, headers, packing.AVAILABLE_BYTES - len(text))
     return result_with(end, context.task_id, **({"value": Raw(text)} if text else {}))
 
 
 def _add_to_failure(
     stop: WorkerFailure | WorkerCancelled, collector: Collector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
-    end = _written(collector, headers, packing.ROOM)
+    end = _written(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_running():
         stop.details = members_for_failure(stop.details)
     has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
@@ -78,12 +80,12 @@ def _add_to_failure(
     elif not (has_next_attempt or collector.is_empty):
         # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
         states = [msgspec.structs.replace(one, secondhand=True) for one in end.states]
-        writing.write(packing.carrier(msgspec.structs.replace(end, states=states), headers))
+        writing.write(packing.make_carrier_task(msgspec.structs.replace(end, states=states), headers))
 
 
 def _written(collector: Collector, headers: Mapping[str, Any], room: int) -> End:
     """Return the end, once all that it refers to is committed."""
-    end, before = packing.packed(collector, headers, room)
+    end, before = packing.pack(collector, headers, room)
     for writes in before:
         writing.write_row(None, large.beforehand(writes), joins=False)
     return end

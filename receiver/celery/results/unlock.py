@@ -13,7 +13,7 @@ from typing import Any
 from kombu import Producer
 
 from receiver.celery.messages.steps import UNLOCK
-from receiver.celery.tracer.stand_in import StandIn
+from receiver.celery.tracer.task_proxy import TaskProxy
 
 
 class _Recorder(Producer):  # type: ignore[misc]  # - kombu ships no types
@@ -27,7 +27,7 @@ class _Recorder(Producer):  # type: ignore[misc]  # - kombu ships no types
         self.request = {**headers, "delivery_info": {"priority": priority}}
 
 
-def request_for(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
+def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
     """Return the request for `trace`, with all that the sender's hooks and signals add to a task."""
     with celery.connection_for_write() as connection:
         recorder = _Recorder(connection)
@@ -38,7 +38,9 @@ def request_for(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
     return {"id": group_id, "task": UNLOCK, "delivery_info": {}} | recorder.request
 
 
-def trace(celery: Any, request: Mapping[str, Any], args: tuple[str, Any], work: Callable[[], None]) -> None:
+def run_as_unlock_task(
+    celery: Any, request: Mapping[str, Any], args: tuple[str, Any], work: Callable[[], None]
+) -> None:
     """Call `work` between the signals and hooks of that task. Raises what they raise."""
     from celery.app.trace import build_tracer  # a sender needs no tracer
 
@@ -49,12 +51,12 @@ def trace(celery: Any, request: Mapping[str, Any], args: tuple[str, Any], work: 
         work()
 
     # An eager tracer stores no state.
-    tracer = build_tracer(UNLOCK, StandIn(task, body), app=celery, eager=True, propagate=True)
+    tracer = build_tracer(UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
     tracer(request["id"], args, {}, {**request, "is_eager": False, "ignore_result": True})
 
 
 @contextmanager
-def on_behalf_of(celery: Any, task_id: str | None, root_id: str | None) -> Iterator[None]:
+def using_parent(celery: Any, task_id: str | None, root_id: str | None) -> Iterator[None]:
     """Inside of `trace`, make another task the parent of all that the block sends, whatever kind of canvas it is."""
     task = celery.tasks[UNLOCK]
     task.push_request(**vars(task.request) | {"id": task_id, "root_id": root_id})

@@ -23,7 +23,7 @@ _AFTER_FAILURE_S: Final = 60.0
 """A failure closes its connection, so a reader that may not write must not try in each call."""
 
 
-class Wait:
+class WaitHint:
     """One call of `get`, which writes at most once."""
 
     _paused_until: ClassVar[float] = 0.0
@@ -31,9 +31,9 @@ class Wait:
     def __init__(self) -> None:
         self._is_announced = False
 
-    def announce(self, result_ids: Collection[str]) -> None:
+    def write_once(self, result_ids: Collection[str]) -> None:
         """Say that these stored ids are still missing. If that fails, their values come with the next batch."""
-        if self._is_announced or len(result_ids) > _IDS_MOST or time.monotonic() < Wait._paused_until:
+        if self._is_announced or len(result_ids) > _IDS_MOST or time.monotonic() < WaitHint._paused_until:
             return
         self._is_announced = True
         connections = alone.own_connections()
@@ -41,4 +41,4 @@ class Wait:
             # Like `alone.commit`, but a hint is not worth waiting for the end of an outage.
             Context().run(connections.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, connections.error):
-            Wait._paused_until = time.monotonic() + _AFTER_FAILURE_S
+            WaitHint._paused_until = time.monotonic() + _AFTER_FAILURE_S

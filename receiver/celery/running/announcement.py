@@ -19,7 +19,7 @@ from orbit.sdk.runner.handlers import Withdrawn
 from receiver.celery import failures
 from receiver.celery.messages import steps, values
 from receiver.celery.sending import collecting
-from receiver.celery.tracer.run import COMMITTED, Run
+from receiver.celery.tracer.run import COMMITTED, TracedRun
 from receiver.records.results.rows import stored_id
 from receiver.records.revocations.rows import REVOKED
 
@@ -32,22 +32,22 @@ _NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
 """Stands for Celery's pool when the task's process is already gone."""
 
 
-class Announcement(Run):
+class AnnouncementRun(TracedRun):
     """A run that does not call its task."""
 
     def announce(self, end: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
-        with self._passing_on():
+        with self._propagating_first_sent():
             self._announce(end, known={states.SUCCESS, states.FAILURE})
 
     def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: Collector) -> None:
         """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
         if end.get(COMMITTED):
-            self._context.update(callbacks=None, chain=None, chord=None)
-        steps.name_all(self._task.app, self._context, steps.lineage_of(self._message, key).for_links)
-        with self._following(key, collector.task_id), self._passing_on(end.get("key")):
+            self._request_dict.update(callbacks=None, chain=None, chord=None)
+        steps.name_all(self._task.app, self._request_dict, steps.lineage_of(self._message, key).for_links)
+        with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(end.get("key")):
             self._announce(end, known={states.SUCCESS})
-        if end.get(COMMITTED) and self._stores:  # with `ignore_result`, only a hook can have stored a state
+        if end.get(COMMITTED) and self._stores_result:  # with `ignore_result`, only a hook can have stored a state
             collector.states.pop(stored_id(self._request.id), None)
 
     def _announce(self, end: Mapping[str, Any], *, known: Collection[str]) -> None:
@@ -55,11 +55,11 @@ class Announcement(Run):
         task, request = self._task, self._request
         if end["state"] == "SUCCEEDED":
             self._succeed(values.value_in(end, task.app.conf))
-        elif self._stores and self._stored_state() in known:
+        elif self._stores_result and self._stored_state() in known:
             # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
             # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
-            if collecting.current() is not None and self._context.get("chord"):
-                task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
+            if collecting.current() is not None and self._request_dict.get("chord"):
+                task.backend.on_chord_part_return(Context(self._request_dict), states.FAILURE, _lost(end))
         elif "error" in end:
             error = failures.error_in(end, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing

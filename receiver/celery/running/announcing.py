@@ -12,8 +12,8 @@ from orbit.sdk.runner.handlers import WorkerFailure
 from receiver.celery.messages import large, values
 from receiver.celery.messages.conversion import PAYLOAD_VERSION, announcement, for_backend, queue_of
 from receiver.celery.results import chords, packing
-from receiver.celery.results.reporting import with_end
-from receiver.celery.running.announcement import Announcement
+from receiver.celery.results.reporting import run_and_attach_completion
+from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.sending import alone, writing
 from receiver.celery.sending.collecting import Collector
 from receiver.flows.end import result_with
@@ -33,7 +33,7 @@ CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 """The code of a chord's task whose join lacks members."""
 
 
-async def send(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
+async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
     """Send the announcement of a result, in the transaction that stores it. `has_backend` is about ours."""
     end: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
@@ -71,23 +71,25 @@ def run_with_backend(task: Any, message: Message, context: TaskContext) -> objec
     def announce() -> None:
         # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
         key = end.get("key") or context.key or context.task_id
-        Announcement(task, message).announce_with_backend(end, key, collector)
+        AnnouncementRun(task, message).announce_with_backend(end, key, collector)
 
-    return with_end(announce, collector, message["headers"], context)
+    return run_and_attach_completion(announce, collector, message["headers"], context)
 
 
 def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> object:
     """Run the task of a chord, or one that carries a part of an end. Raises WorkerFailure."""
     end: Mapping[str, Any] = message["end"]
     if end["state"] == packing.CARRIED and "part" in end:
-        return result_with(packing.carried_in(end), context.task_id)
+        return result_with(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
         raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
     collector = Collector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
-    return with_end(lambda: chords.finish(celery, message, collector, key), collector, message["headers"], context)
+    return run_and_attach_completion(
+        lambda: chords.finish_chord(celery, message, collector, key), collector, message["headers"], context
+    )
 
 
 def _is_callback_due(chord: str, key: str) -> bool:

@@ -22,7 +22,7 @@ Handler: TypeAlias = Callable[[Raw, TaskContext], object]
 _log: Final = get_logger(__name__)
 
 
-def running(run: Handler) -> Handler:
+def wrap_task_handler(run: Handler) -> Handler:
     """Return a handler for references, which calls `run` with the whole payload."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
@@ -38,7 +38,7 @@ def running(run: Handler) -> Handler:
     return run_large
 
 
-def announcing(announce: Handler) -> Handler:
+def wrap_announcement_handler(announce: Handler) -> Handler:
     """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
 
     def announce_large(payload: Raw, context: TaskContext) -> object:

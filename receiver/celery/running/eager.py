@@ -32,7 +32,7 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a test has the ap
 
 
 @contextmanager
-def applying(applied: Any, args: Any, kwargs: Any, options: Mapping[str, object]) -> Iterator[None]:
+def eager_call(applied: Any, args: Any, kwargs: Any, options: Mapping[str, object]) -> Iterator[None]:
     """Surround `apply` of a task, a chain or a chord whose app has our transport. Raises InvalidConfiguration."""
     celery = applied.app
     # A search among the arguments evaluates lazy objects, so it is only made if it can find an encrypted task.
@@ -46,11 +46,11 @@ def applying(applied: Any, args: Any, kwargs: Any, options: Mapping[str, object]
         name = celery.signature(kwargs["task"]).task if applied.name in MAPS and kwargs else applied.name
         if celery.conf.task_always_eager:
             _warn_before_commit(name)
-        token = awaiting.APPLIED.set(name)
+        token = awaiting.EAGER_TASK_NAME.set(name)
         try:
             yield
         finally:
-            awaiting.APPLIED.reset(token)
+            awaiting.EAGER_TASK_NAME.reset(token)
 
 
 def _warn_before_commit(name: str) -> None:
@@ -65,21 +65,23 @@ def _warn_before_commit(name: str) -> None:
 
 def _prepare(celery: Any) -> None:
     """Prepare all tasks, because Celery calls errbacks and the tasks of maps without `apply`."""
-    aio_pool.bypass()
+    aio_pool.bypass_tracer()
     for task in [task for task in celery.tasks.values() if task not in _prepared]:
         if not inspect.isroutine(task.run):
             continue  # a test has mocked it, and would remove our wrapper with its mock
         _prepared.add(task)
-        awaiting.prepare(task)
+        awaiting.prepare_task(task)
         if is_exactly_once(task) and takes_tx(task.run):
-            name = awaiting.name_of_function(task)
+            name = awaiting.function_attribute_of(task)
             setattr(task, name, _with_tx(task.name, getattr(task, name)))
 
 
 def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object]:
     @wraps(function)
     def call(*args: object, **kwargs: object) -> object:
-        is_applied = awaiting.APPLIED.get() == name  # as in a worker, a direct call of another task gets no `tx`
+        is_applied = (
+            awaiting.EAGER_TASK_NAME.get() == name
+        )  # as in a worker, a direct call of another task gets no `tx`
         if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
             return function(*args, **kwargs)
         from receiver.celery.exactly_once import plain  # it needs SQLAlchemy

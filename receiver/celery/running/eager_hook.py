@@ -46,7 +46,7 @@ def _wrap(original: Callable[..., object]) -> Callable[..., object]:
             return original(self, args, kwargs, *more, **options)
         from receiver.celery.running import eager
 
-        with eager.applying(self, args, kwargs, options):
+        with eager.eager_call(self, args, kwargs, options):
             return original(self, args, kwargs, *more, **options)
 
     return apply

@@ -22,7 +22,7 @@ from receiver.celery.messages.conversion import body_in, concurrency_key_of, sub
 from receiver.celery.sending import collecting
 from receiver.celery.sending.writing import holding_successors, rows_of, write
 from receiver.celery.tracer import errbacks, receipts
-from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, Run, seconds
+from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, TracedRun, parse_time_limit
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _REQUEUES_AT_ONCE: Final = 10
 
 
-class Execution(Run):
+class TaskExecution(TracedRun):
     """A run of an ordinary task."""
 
     def require_concurrency_key(self, context: TaskContext) -> None:
@@ -46,10 +46,10 @@ class Execution(Run):
                 return
         except InvalidRequest as error:
             self._name_links(steps.lineage_of(self._message, key))
-            with self._following(key, context.task_id), self._passing_on(context.key):
+            with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
                 self._fail(error)
             raise self._end_after(states.FAILURE, error) from error
-        with self._following(key, context.task_id), self._passing_on(context.key):
+        with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
         # Without details, its history would say that it has paused for a deploy.
         raise Withdrawn(REQUEUED, failures.details_of(Reject("it was sent without its concurrency key", requeue=True)))
@@ -57,27 +57,29 @@ class Execution(Run):
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
-        soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
+        soft_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        args = errbacks.arguments_for(task, self._context, request.args)  # a deploy can have removed exactly_once
+        args = errbacks.restore_arguments(
+            task, self._request_dict, request.args
+        )  # a deploy can have removed exactly_once
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)
-        following = partial(self._following, key, context.task_id)
+        following = partial(self._tracking_steps, key, context.task_id)
         self._name_links(lineage)
-        kwargs = receipts.begin(task, self._message, lineage, request.kwargs)
+        kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)
         try:
             with (
                 following(),
-                self._passing_on(context.key),
-                holding_successors(self._context) as successors,
+                self._propagating_first_sent(context.key),
+                holding_successors(self._request_dict) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
-                value, info, runtime, text = trace.trace_task(task, request.id, args, kwargs, self._context)
+                value, info, runtime, text = trace.trace_task(task, request.id, args, kwargs, self._request_dict)
         except GaveWay:
             if (collector := collecting.current()) is not None:
                 # A task that has caught the stop may have retried or replaced itself, but it goes on from here.
                 collector.sent, collector.members = [], []
-            with following(), self._passing_on(context.key):
+            with following(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED) from None
         except TimeLimitReached as error:
@@ -92,12 +94,12 @@ class Execution(Run):
         with following():
             request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
         if info.state == states.REJECTED and self._requeue:
-            with following(), self._passing_on(context.key):
+            with following(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
         # A hook that raises after a failure has changed nothing about the task's work, unless it has sent a retry.
         own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
-        if own_error is not None and value.internal and (not self._stores or self._has_outcome()):
+        if own_error is not None and value.internal and (not self._stores_result or self._has_outcome()):
             raise self._end_after(states.FAILURE, own_error)
         if info.state == states.FAILURE and value.internal and collecting.after_end() is None:
             if successors:  # they go on with the work, so a person's retry would double it
@@ -109,7 +111,7 @@ class Execution(Run):
 
     def _name_links(self, lineage: steps.Lineage) -> None:
         if collecting.current() is not None:
-            steps.name_all(self._task.app, self._context, lineage.for_links)
+            steps.name_all(self._task.app, self._request_dict, lineage.for_links)
 
     def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
         """Return what a task's exception means to Orbit. `state` is that of the tracer."""
@@ -119,7 +121,7 @@ class Execution(Run):
             return Withdrawn(RETRIED, failures.details_of(error.exc if isinstance(error.exc, Exception) else error))
         failure = DeclaredFailure(error, retryable=self._requeue)
         failure.details = failures.details_of(error)
-        if state == states.REJECTED and self._stores and not self._has_outcome():
+        if state == states.REJECTED and self._stores_result and not self._has_outcome():
             self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
         return failure
 

@@ -24,14 +24,14 @@ from receiver.celery.messages.conversion import (
 from receiver.celery.other_backends import django_results
 from receiver.celery.other_backends.reporting import without_end
 from receiver.celery.results import packing
-from receiver.celery.results.reporting import with_end
+from receiver.celery.results.reporting import run_and_attach_completion
 from receiver.celery.running import announcing
-from receiver.celery.running.announcement import Announcement
-from receiver.celery.running.execution import Execution
+from receiver.celery.running.announcement import AnnouncementRun
+from receiver.celery.running.execution import TaskExecution
 from receiver.celery.sending import outages, revoking
 from receiver.celery.sending.collecting import Collector
 from receiver.celery.tracer import errbacks
-from receiver.encryption.cipher import RESTORE_KEY, Damaged, KeyMissing, length_for
+from receiver.encryption.cipher import RESTORE_KEY_ADVICE, Damaged, KeyMissing, max_ciphertext_length
 from receiver.handler.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class Handlers:
         def work() -> object:
             # With a rate limit, an earlier attempt may only have come before its turn.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
-            execution = Execution(task, message, redelivered=redelivered)
+            execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()
             execution.require_concurrency_key(context)
             if body_in(self._celery, message) is not None:  # only now, because a run checks the content type
@@ -77,7 +77,7 @@ class Handlers:
             if not self.has_our_backend(task):
                 return without_end(work, context)
             collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
-            return with_end(work, collector, headers, context, keeps_value=keeps_value)
+            return run_and_attach_completion(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
         """Run the `exactly_once` body of a message that `run` has handed back."""
@@ -95,7 +95,7 @@ class Handlers:
         with _waiting_for_mysql(task.backend, context), encrypted.running(message):
             if self.has_our_backend(task):
                 return announcing.run_with_backend(task, message, context)
-            Announcement(task, message).announce(message["end"])
+            AnnouncementRun(task, message).announce(message["end"])
         return None
 
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
@@ -121,7 +121,7 @@ class Handlers:
     def _task_of(self, message: Message) -> Any:
         if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
             raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
-        errbacks.intercept(task.backend)  # for each run, because each thread has its own backend
+        errbacks.intercept_inline_errbacks(task.backend)  # for each run, because each thread has its own backend
         return task
 
 
@@ -130,7 +130,9 @@ def _if_it_fits(task: Any, value: object) -> Raw | None:
     with suppress(Unfit, TooLarge):
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
             copy = Raw(text.encode())
-            return None if encrypted.is_running() and length_for(len(copy)) > packing.ROOM else copy
+            return (
+                None if encrypted.is_running() and max_ciphertext_length(len(copy)) > packing.AVAILABLE_BYTES else copy
+            )
     return None
 
 
@@ -140,7 +142,7 @@ def _needing_keys() -> Iterator[None]:
     try:
         yield
     except KeyMissing as error:
-        _log.error("encryption key missing", reason=str(error), todo=RESTORE_KEY)
+        _log.error("encryption key missing", reason=str(error), todo=RESTORE_KEY_ADVICE)
         raise WorkerFailure(KEY_MISSING, retryable=True, details={"reason": str(error)}) from None
     except Damaged as error:
         raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None

@@ -10,7 +10,7 @@ from typing import Any, Final
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.app.extension import Ignored
 from receiver.celery.messages import concurrency
-from receiver.encryption.keys import ALL_SETTING
+from receiver.encryption.keys import ENCRYPT_ALL_SETTING
 from receiver.setup.spelling import option_like, setting_like
 
 _OF_CALL: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
@@ -44,7 +44,7 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
     yield from _misspelt("broker_transport_options", of_transport, ("transactional",))
     for name in of_transport:
         if option_like(str(name), (ENCRYPTED, "encrypt_all")):
-            yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ALL_SETTING}?")
+            yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?")
     if unread := unread_setting(celery, "broker_transport_options"):
         yield unread
     for name in sorted(map(str, celery.conf.keys())):

@@ -19,7 +19,7 @@ from receiver.app import exactly_once
 from receiver.celery.messages.conversion import ANNOUNCE, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
 from receiver.outbox.request import Options
-from receiver.records.revocations.rows import INSERT, Kind, Target, target, values_of
+from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert_parameters, make_target
 
 METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 
@@ -34,7 +34,7 @@ _NOTICE: Final[Options] = exactly_once.OPTIONS | {
     "timeout_s": None,
 }
 _TARGETS_IN_NOTICE: Final = 500
-_TERMINATING: Final[Mapping[Kind, Kind]] = {"id": "terminate id", "stamp": "terminate stamp"}
+_TERMINATING: Final[Mapping[TargetKind, TargetKind]] = {"id": "terminate id", "stamp": "terminate stamp"}
 
 
 def publish(method: str, arguments: Mapping[str, Any]) -> None:
@@ -45,7 +45,9 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
         targets = _stamps(_as_mapping(arguments["headers"]))
     else:
         never_sent = collector.never_sent if (collector := collecting.current()) else ()
-        targets = [target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent]
+        targets = [
+            make_target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent
+        ]
     targets.sort()  # so that two callers lock the rows in the same order
     queue_id = writing.configured_queue()
     for start in range(0, len(targets), _TARGETS_IN_NOTICE):
@@ -53,7 +55,7 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
         payload = json.dumps({NOTICE_IDS: [one.text for one in some if one.kind == "id"]})
         notice = Submission(ANNOUNCE, Raw(payload.encode()), new_id(), _NOTICE)
         rows = _with_terminations(some) if terminates else some
-        writing.write(notice, before=[(INSERT, values_of(one, queue_id, signal_name)) for one in rows])
+        writing.write(notice, before=[(INSERT, insert_parameters(one, queue_id, signal_name)) for one in rows])
 
 
 def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
@@ -61,7 +63,7 @@ def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     stamps = headers.get("stamps")
     # The worker's parser can keep a number as its text.
     by_stamp = _stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
-    return tuple(_with_terminations([target("id", str(headers.get("id"))), *by_stamp]))
+    return tuple(_with_terminations([make_target("id", str(headers.get("id"))), *by_stamp]))
 
 
 def tell_backend(celery: Any, notice: Mapping[str, list[str]]) -> None:
@@ -97,5 +99,5 @@ def _stamps(stamps: Mapping[str, Any]) -> list[Target]:
     for name, values in stamps.items():
         for value in values if isinstance(values, list | tuple) else [values]:
             text = json.dumps(value, sort_keys=True)
-            targets.append(target("stamp", f"{name}={text}"))
+            targets.append(make_target("stamp", f"{name}={text}"))
     return targets

@@ -18,10 +18,10 @@ from celery.app import trace
 
 from receiver.celery.apps import has_transport
 from receiver.celery.tracer import awaiting
-from receiver.celery.tracer.closure import wrap_function
+from receiver.celery.tracer.closure import wrap_task_function
 
 
-def bypass() -> None:
+def bypass_tracer() -> None:
     """Call this before a tracer is built. Apps with another transport keep the library's tracer."""
     if (replacement := getattr(sys.modules.get("celery_aio_pool"), "build_async_tracer", None)) is not None:
         _redirect(replacement)
@@ -46,7 +46,7 @@ def _build(of_celery: Any, of_library: Any, name: str, task: Any, *args: object,
     tracer = of_celery(name, task, *args, **kwargs)
     # The library also awaits a coroutine that a plain function returns.
     awaiting.share_request(task)
-    wrap_function(tracer, lambda call: awaiting.awaited(call()))
+    wrap_task_function(tracer, lambda call: awaiting.await_if_coroutine(call()))
     return tracer
 
 

@@ -39,20 +39,20 @@ _WRAPPERS: Final = ("celery.", "sentry_sdk.", __name__)
 _HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
 _HOOK_CALLERS: Final = ("celery.", "receiver.celery.")
 
-APPLIED: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
+EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
 """The name of the task that is called eagerly."""
 _CALLER: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
 """Celery's id of the thread that waits for the running coroutine. The list is empty once that has ended."""
 _prepared: Final[WeakSet[Any]] = WeakSet()
 
 
-def prepare(task: Any) -> None:
+def prepare_task(task: Any) -> None:
     """Let Celery's calls of an async task or hook await it. Plain ones stay as they are. Call this before tracing."""
     if task in _prepared:
         return
     _prepared.add(task)
     prepare_hooks(task)
-    name = name_of_function(task)
+    name = function_attribute_of(task)
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
@@ -88,7 +88,7 @@ def _await_hook(task: Any, name: str) -> None:
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - documented
             value = (of_instance or _method_of(task, name))(*args, **kwargs)
-            return awaited(value) if caller.startswith(_HOOK_CALLERS) else value
+            return await_if_coroutine(value) if caller.startswith(_HOOK_CALLERS) else value
 
     setattr(task, name, Awaiting(getattr(task, name)))
     share_request(task)
@@ -100,17 +100,17 @@ def _method_of(task: Any, name: str) -> Any:
     return found.__get__(task, task.__class__) if hasattr(found, "__get__") else found
 
 
-def awaited(value: object) -> object:
+def await_if_coroutine(value: object) -> object:
     """Return the value of a coroutine that has not started, and any other value as it is."""
-    return _await(value) if is_unstarted(value) else value
+    return _await(value) if is_unstarted_coroutine(value) else value
 
 
-def name_of_function(task: Any) -> str:
+def function_attribute_of(task: Any) -> str:
     """Return the attribute that has a task's own function, which `autoretry_for` moves."""
     return "_orig_run" if hasattr(task, "_orig_run") else "run"
 
 
-def is_unstarted(value: object) -> bool:
+def is_unstarted_coroutine(value: object) -> bool:
     """Whether a value is a coroutine of which nothing has run."""
     return issubclass(type(value), Coroutine) and not was_awaited(value)
 
@@ -158,7 +158,7 @@ def _awaiting(task: Any, function: Callable[..., object]) -> Callable[..., objec
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             is_from_celery = _claim_call(task)
             value = function(*args, **kwargs)
-            return awaited(value) if is_from_celery else value
+            return await_if_coroutine(value) if is_from_celery else value
 
     return update_wrapper(Awaiting(function), function)
 
@@ -168,7 +168,7 @@ def _awaiting_call(original: Callable[..., Any]) -> Callable[..., object]:
     def call(task: Any, /, *args: object, **kwargs: object) -> object:
         is_from_celery = _claim_call(task)
         value = original(task, *args, **kwargs)
-        if not (is_from_celery and is_unstarted(value)):
+        if not (is_from_celery and is_unstarted_coroutine(value)):
             return value
         if _may_be_async(original, set()):
             return _await(value)
@@ -182,7 +182,7 @@ def _await(value: Any) -> object:
     run, caller = _choose_runner(), [_ident()]
     token = _CALLER.set(caller)
     try:
-        while is_unstarted(value):
+        while is_unstarted_coroutine(value):
             value = run(value)
         return value
     finally:
@@ -197,11 +197,11 @@ def _choose_runner() -> Callable[[Any], object]:
 
     # A child's main thread must run the child's loop, on which time limits work.
     is_in_child = OwnLimits.current is not None and threading.current_thread() is threading.main_thread()
-    if APPLIED.get() is None or is_in_child or "asgiref.sync" not in sys.modules:
-        return loops.run
+    if EAGER_TASK_NAME.get() is None or is_in_child or "asgiref.sync" not in sys.modules:
+        return loops.run_coroutine
     from receiver.celery.tracer import caller_thread
 
-    return caller_thread.run
+    return caller_thread.run_coroutine
 
 
 def _ident() -> object:

@@ -21,7 +21,7 @@ from asgiref.sync import AsyncToSync, async_to_sync
 from receiver.celery.tracer import loops
 
 
-def run(coroutine: Coroutine[Any, Any, object]) -> object:
+def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     """Like `loops.run`. A caller with a running loop, such as an async view, passes on the thread that serves it."""
     call = _Call(coroutine)
     if asyncio._get_running_loop() is not None:  # noqa: SLF001
@@ -46,7 +46,7 @@ class _Call:
     def wait(self) -> object:
         executor, context = getattr(AsyncToSync.executors, "current", None), copy_context()
         try:
-            return context.run(loops.run, self._run(executor))
+            return context.run(loops.run_coroutine, self._run(executor))
         finally:
             for variable, value in context.items():
                 # The values of asgiref's locals now belong to the loop's thread, so the caller could not read them.

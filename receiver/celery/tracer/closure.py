@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 
-def wrap_function(tracer: Callable[..., object], around: Callable[[Callable[[], object]], object]) -> None:
+def wrap_task_function(tracer: Callable[..., object], around: Callable[[Callable[[], object]], object]) -> None:
     """Let `around` make each call of the function in a tracer's closure, unless a library has hidden the tracer."""
     original = inspect.unwrap(tracer)
     if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:

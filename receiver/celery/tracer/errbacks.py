@@ -24,7 +24,7 @@ from receiver.celery import failures
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import concurrency, values
 from receiver.celery.messages.conversion import is_exactly_once, is_once
-from receiver.celery.tracer.stand_in import StandIn
+from receiver.celery.tracer.task_proxy import TaskProxy
 
 _EXCEPTION: Final = "errback_exception"
 """The header that has the exception. Among the arguments, its message stands in for it."""
@@ -33,7 +33,7 @@ _CANVAS: Final = ("chain", "chord", "callbacks", "errbacks", "options")
 """These fields of a request have further tasks, with arguments of any size."""
 
 
-def intercept(backend: Any) -> None:
+def intercept_inline_errbacks(backend: Any) -> None:
     """Make an instance of any result backend send such errbacks. Celery has no public hook for that."""
     if "_call_task_errbacks" not in vars(backend):
         backend._call_task_errbacks = partial(_call, backend.app, backend._call_task_errbacks)  # noqa: SLF001
@@ -66,7 +66,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     return has_key or is_exactly_once(task) or is_once(task)
 
 
-class _Errback(StandIn):
+class _Errback(TaskProxy):
     __slots__ = ()
 
     @property
@@ -119,7 +119,7 @@ def _serializable(attributes: Mapping[str, object]) -> dict[str, object]:
     return kept
 
 
-def arguments_for(task: Any, request: Mapping[str, Any], args: tuple[Any, ...]) -> tuple[Any, ...]:
+def restore_arguments(task: Any, request: Mapping[str, Any], args: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return the arguments for a task's function. Unless it is such an errback, they are unchanged."""
     if (header := request.get(_EXCEPTION)) is None:
         return args

@@ -27,7 +27,7 @@ _starting: Final = threading.Lock()
 _BLOCKS_SHARED_LOOP: Final = ContextVar("receiver_celery_blocks_loop", default=False)
 
 
-def run(coroutine: Coroutine[Any, Any, object]) -> object:
+def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     """Return the coroutine's value or raise its exception. It shares the caller's context variables."""
     call, running = _Call(coroutine), asyncio._get_running_loop()  # noqa: SLF001
     if running is None and OwnLimits.current is not None and threading.current_thread() is threading.main_thread():

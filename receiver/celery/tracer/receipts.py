@@ -15,7 +15,7 @@ from receiver.celery.database import database_variables
 from receiver.celery.messages import steps
 from receiver.celery.messages.conversion import MAPS, id_label_of, is_idempotent, is_once
 from receiver.celery.sending import collecting
-from receiver.celery.tracer.closure import wrap_function
+from receiver.celery.tracer.closure import wrap_task_function
 from receiver.receipts import runs
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class CeleryRun(runs.Run):
         return collecting.after_end() is None
 
 
-class NotingFailure(TraceInfo):  # type: ignore[misc]  # - Celery ships no types
+class FailureNotingTraceInfo(TraceInfo):  # type: ignore[misc]  # - Celery ships no types
     """The tracer makes one of these when a task has raised an exception, before it calls any hook or errback."""
 
     __slots__ = ()
@@ -85,7 +85,7 @@ class _Items(list[Any]):
         return list, (self.copy(),)  # a signal's receiver can copy or pickle the task's arguments
 
 
-def begin(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str, Any]) -> dict[str, Any]:
+def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str, Any]) -> dict[str, Any]:
     """Let the task that is about to run use `once`. Return the keyword arguments to call it with."""
     if (attempt := ATTEMPT.get()) is None:
         return kwargs
@@ -94,13 +94,13 @@ def begin(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str,
     return kwargs | {"it": _Items(kwargs["it"], run)} if is_map else kwargs
 
 
-def let_attempt_decide(tracer: Callable[..., object]) -> None:
+def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
     """Let a recorded stop replace a task's outcome before the tracer stores that, or sends the next steps.
 
     If a library has hidden the tracer, the runner still raises the stop, but only after Celery has seen the task's own
     outcome.
     """
-    wrap_function(tracer, _call_in_attempt)
+    wrap_task_function(tracer, _call_in_attempt)
 
 
 def _call_in_attempt(call: Callable[[], object]) -> object:
@@ -128,7 +128,7 @@ def error_of_function() -> Exception | None:
     return None if (run := _current()) is None else run.error
 
 
-def is_used() -> bool:
+def has_used_once() -> bool:
     """Whether the running task has called `once`."""
     return (run := _current()) is not None and run.has_called
 

@@ -28,8 +28,8 @@ from receiver.app.retries import TASK_RAISED
 from receiver.celery.messages import envelope, first_sent, large, steps
 from receiver.celery.messages.conversion import Message, received
 from receiver.celery.tracer import aio_pool
-from receiver.celery.tracer.receipts import NotingFailure, let_attempt_decide
-from receiver.celery.tracer.stand_in import StandIn
+from receiver.celery.tracer.receipts import FailureNotingTraceInfo, enforce_attempt_stops
+from receiver.celery.tracer.task_proxy import TaskProxy
 
 if TYPE_CHECKING:
     pass
@@ -52,7 +52,7 @@ COMMITTED: Final = "committed"
 """The member of an `end` which says that the state and the next steps have committed with the body."""
 
 
-class Run:
+class TracedRun:
     """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
 
     hostname: ClassVar[str] = default_nodename(None)
@@ -67,20 +67,24 @@ class Run:
             redelivered = redelivered or bool(message.get(steps.REQUEUES))
             got = received(own, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
-                got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
+                got, app=task.app, task=task, hostname=TracedRun.hostname, on_reject=self._rejected
             )
         except Exception as error:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         rename_task(task.name, self._request.id)
-        self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
-        self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
-        self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
+        self._request_dict = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
+        self._hard_s = parse_time_limit(
+            self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
+        )
+        self._tracer_arguments = (self._request.id, self._request.args, self._request.kwargs, self._request_dict)
         if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
-            aio_pool.bypass()
-            tracer = trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app, Info=NotingFailure)
-            let_attempt_decide(tracer)
+            aio_pool.bypass_tracer()
+            tracer = trace.build_tracer(
+                task.name, task, hostname=TracedRun.hostname, app=task.app, Info=FailureNotingTraceInfo
+            )
+            enforce_attempt_stops(tracer)
             task.__trace__ = tracer
 
     def _rejected(self, _logger: object, _errors: object, requeue: bool) -> None:
@@ -93,15 +97,15 @@ class Run:
             raise Withdrawn("EXPIRED")
         signals.task_received.send(sender=None, request=self._request)
 
-    def _following(self, key: str, task_id: str) -> AbstractContextManager[None]:
+    def _tracking_steps(self, key: str, task_id: str) -> AbstractContextManager[None]:
         """`key` is that of the message's own task, and `task_id` is Orbit's id of the running one."""
         lineage = steps.lineage_of(self._message, key)
-        return steps.following(self._context, self._request.args, lineage=lineage, task_id=task_id)
+        return steps.following(self._request_dict, self._request.args, lineage=lineage, task_id=task_id)
 
-    def _passing_on(self, key: str | None = None) -> AbstractContextManager[None]:
+    def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
         """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
-        foretold = steps.foretell(self._context, self._request.args, new_id())
-        return first_sent.passing_on(self._message, key, self._context, foretold)
+        foretold = steps.foretell(self._request_dict, self._request.args, new_id())
+        return first_sent.passing_on(self._message, key, self._request_dict, foretold)
 
     def _fail(self, error: Exception) -> None:
         """Report a failure as Celery's worker does for one that its tracer has not handled."""
@@ -109,7 +113,7 @@ class Run:
         try:
             raise error
         except type(error):
-            info, context = ExceptionInfo(), Context(self._context)
+            info, context = ExceptionInfo(), Context(self._request_dict)
             task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
             self._signal_failure(error, info)
 
@@ -132,27 +136,27 @@ class Run:
         return str(self._task.backend.get_task_meta(self._request.id, cache=False)["status"])
 
     @property
-    def _stores(self) -> bool:
+    def _stores_result(self) -> bool:
         return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
 
     @property
     def needs_value(self) -> bool:
         """Whether the backend or a step gets the task's value."""
-        return self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord"))
+        return self._stores_result or any(self._request_dict.get(one) for one in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
-        task = StandIn(self._task, function)
-        trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app, eager=eager, propagate=propagate)(
-            *self._arguments
-        )
+        task = TaskProxy(self._task, function)
+        trace.build_tracer(
+            task.name, task, hostname=TracedRun.hostname, app=task.app, eager=eager, propagate=propagate
+        )(*self._tracer_arguments)
 
 
-def seconds(limit: float | str | None) -> float | None:
+def parse_time_limit(limit: float | str | None) -> float | None:
     """Return a time limit as a number. One from an environment variable is a text. Raises ValueError."""
     return (float(limit or 0) or None) if isinstance(limit, str) else limit
 
 
-def continued_members(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
+def continuation_fields(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
     """Return the members of a success that stands for one of NON_FINAL_CODES.
 
     It has no details, without which a task's own Reject would look like a pause for a deploy. So that is a retry.

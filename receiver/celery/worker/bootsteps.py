@@ -34,7 +34,7 @@ def can_run(step: Any, offered: type) -> bool:
     return all(can_run(one, offered) for one in step.requires)
 
 
-def left_out(celery: Any) -> list[str]:
+def skipped_step_names(celery: Any) -> list[str]:
     """Return the names of the application's steps that are not run."""
     of_worker = [step for step in celery.steps["worker"] if not can_run(step, _OF_WORKER)]
     of_consumer = [step for step in celery.steps["consumer"] if not can_run(step, _OF_CONSUMER)]

@@ -24,7 +24,7 @@ from receiver.celery.backend import is_used_by
 from receiver.celery.messages import envelope, first_sent
 from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, stored_in
 from receiver.celery.sending import revoking
-from receiver.celery.worker.rates import ROUND_TRIP_S, Pace
+from receiver.celery.worker.rates import ROUND_TRIP_S, RateLimiter
 from receiver.outbox.activity import note_write
 from receiver.outbox.revoked import Lookup
 from receiver.records.results.rows import stored_id
@@ -69,7 +69,7 @@ class CeleryGate(AppGate):
         super().__init__(app)
         self._running: dict[AnyCall, _Running] = {}
         self._watching: asyncio.Task[None] | None = None
-        self._paces: dict[str, Pace] = {}
+        self._paces: dict[str, RateLimiter] = {}
         self._waiting_in_slots = 0
         self.totals: Counter[str] = Counter()
         """How many tasks of each name have begun."""
@@ -175,7 +175,7 @@ class CeleryGate(AppGate):
         running = [one.celery_id for one in self._running.values()]
         return isinstance(ids, list) and all(one in running for one in ids)
 
-    def _pace_of(self, task: AssignedTask) -> Pace | None:
+    def _pace_of(self, task: AssignedTask) -> RateLimiter | None:
         """Read the limit for each task, because Celery's command `rate_limit` changes it."""
         celery, headers = self._app.celery, _headers_in(task.payload_version, task.payload) or {}
         name = str(headers.get("task"))
@@ -183,10 +183,10 @@ class CeleryGate(AppGate):
         if not limit or celery.conf.worker_disable_rate_limits or not (per_second := rate(limit)):
             return None
         if name not in self._paces or self._paces[name].interval_s != 1 / per_second:
-            self._paces[name] = Pace(1 / per_second)
+            self._paces[name] = RateLimiter(1 / per_second)
         return self._paces[name]
 
-    def _may_stay(self, task: AssignedTask, pace: Pace, now: float, *, had_turn: bool) -> bool:
+    def _may_stay(self, task: AssignedTask, pace: RateLimiter, now: float, *, had_turn: bool) -> bool:
         """Whether a task with a rate limit keeps its slot. Going back to Orbit uses one of its attempts."""
         if task.attempt_number >= task.max_attempts:
             return True

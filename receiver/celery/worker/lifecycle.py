@@ -34,20 +34,20 @@ from receiver.celery import backend
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control import counting
 from receiver.celery.control.listener import Listener
-from receiver.celery.control.node import Node
+from receiver.celery.control.node import ControlNode
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import is_exactly_once
 from receiver.celery.sending import transactional
-from receiver.celery.tracer.run import Run, seconds
+from receiver.celery.tracer.run import TracedRun, parse_time_limit
 from receiver.celery.worker import bootsteps, children, preflight, printing
-from receiver.celery.worker.tasks import tasks_of
+from receiver.celery.worker.tasks import registrar_for
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
     from receiver.app.extension import WorkOptions
-    from receiver.celery.beat.turns import Beat
+    from receiver.celery.beat.turns import BeatRunner
     from receiver.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)
@@ -72,11 +72,11 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._forks = "prefork" in pool if options.processes is None else options.processes
-        Run.hostname = registry_of(app).name = _node_name(options.hostname)
+        TracedRun.hostname = registry_of(app).name = _node_name(options.hostname)
         with importing_application():
             super().__init__(
                 celery,
-                Run.hostname,
+                TracedRun.hostname,
                 concurrency=options.concurrency,
                 pool_cls="prefork" if self._forks else "threads",
                 queues=[name for name in app.queues or () if name in celery.amqp.queues] or None,
@@ -104,10 +104,10 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
         self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
 
-    def _prepare_beat(self, options: WorkOptions) -> Beat:
-        from receiver.celery.beat.turns import Beat  # other workers need none of it
+    def _prepare_beat(self, options: WorkOptions) -> BeatRunner:
+        from receiver.celery.beat.turns import BeatRunner  # other workers need none of it
 
-        return Beat(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
+        return BeatRunner(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
 
     def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
         if solo and not given_concurrency:
@@ -132,7 +132,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return {
             **self.info(),
             **self.blueprint.info(self),
-            "total": dict(tasks_of(self._app).gate.totals),
+            "total": dict(registrar_for(self._app).gate.totals),
             "pool": pool,
             "prefetch_count": self._app.concurrency,  # a task is only taken for a free slot
             "broker": {"transport": TRANSPORT},
@@ -195,7 +195,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             return nullcontext()
         app = self._app
         count_waiting = partial(counting.count_in_worker, app, settings)
-        node = Node(self.consumer, tasks_of(app).gate.active, count_waiting)
+        node = ControlNode(self.consumer, registrar_for(app).gate.active, count_waiting)
         # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
         listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
         return listener.listening()
@@ -251,7 +251,7 @@ def _check_time_limits(celery: Any) -> None:
     """Raise InvalidConfiguration now, instead of an error in each task."""
     for name in ("task_time_limit", "task_soft_time_limit"):
         try:
-            seconds(celery.conf[name])
+            parse_time_limit(celery.conf[name])
         except ValueError:
             raise InvalidConfiguration(f"Celery's {name} must be a number of seconds") from None
 
@@ -275,7 +275,7 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
             f"time limits of {', '.join(bodies[:10])}",
             "with exactly_once, a task has about 4.7 s; @once keeps its limits",
         )
-    if steps := bootsteps.left_out(celery):
+    if steps := bootsteps.skipped_step_names(celery):
         todo = "require only the worker's timer or the consumer's connection, or use worker_ready and worker_shutdown"
         yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:

@@ -41,7 +41,7 @@ async def check_peers(celery: Any) -> None:
     if not celery.conf.worker_enable_remote_control:
         return
     try:
-        found = await asyncio.to_thread(peers.ask, celery)
+        found = await asyncio.to_thread(peers.find_incompatible_workers, celery)
     except Exception as error:  # noqa: BLE001 - a serializer can raise anything, and no task depends on remote control
         reason = str(error) if isinstance(error, NotOffered | OperationalError) else class_name(error)
         _log.warning("other workers not asked", reason=reason, todo="see that all workers have this result backend")

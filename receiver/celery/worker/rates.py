@@ -26,7 +26,7 @@ class _Line:
     next_turn: float = -math.inf
 
 
-class Pace:
+class RateLimiter:
     """The starts and turns of one task's name in one worker."""
 
     def __init__(self, interval_s: float) -> None:

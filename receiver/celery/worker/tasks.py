@@ -36,7 +36,7 @@ from receiver.celery.running import announcing, bodies
 from receiver.celery.running.handlers import Handlers
 from receiver.celery.sending import misspelt, revoking
 from receiver.celery.tracer import aio_pool, awaiting
-from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
+from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, TracedRun
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
 from receiver.handler.function import Function
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 _FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
 
 
-class Tasks:
+class TaskRegistrar:
     """The Celery tasks of an App. Raises SettingsError."""
 
     def __init__(self, app: App) -> None:
@@ -71,8 +71,8 @@ class Tasks:
             self._celery.loader.init_worker()
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's tasks", str(not_imported(error))) from None
-        aio_pool.bypass()
-        trace.setup_worker_optimizations(self._celery, Run.hostname)
+        aio_pool.bypass_tracer()
+        trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (CARRIER, LARGE):
             app.on(name)(self._pass_on)
         for_notices = register(self._handlers.announce_revocation, ANNOUNCE, revoking.NOTICE_VERSION, PAYLOAD_VERSION)
@@ -100,14 +100,17 @@ class Tasks:
 
     def _add_queue(self, queue: str) -> None:
         """Add the handlers that all tasks of a queue share."""
-        for name, function in {CARRIER: self._handlers.run, LARGE: bodies.running(self._handlers.run)}.items():
+        for name, function in {
+            CARRIER: self._handlers.run,
+            LARGE: bodies.wrap_task_handler(self._handlers.run),
+        }.items():
             self._add_handler(function, name, version_of(queue), queue)
         self._add_announcers(self._handlers.announce, version_of(queue), queue)
         if self._has_backend:
             self._add_announcers(self._handlers.announce, backend_version_of(queue), queue)
 
     def _add_announcers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
-        for name, function in {ANNOUNCE: announce, LARGE_ANNOUNCE: bodies.announcing(announce)}.items():
+        for name, function in {ANNOUNCE: announce, LARGE_ANNOUNCE: bodies.wrap_announcement_handler(announce)}.items():
             self._add_handler(function, name, version, queue)
 
     def _add_handler(self, function: bodies.Handler, name: str, version: str, queue: str | None) -> None:
@@ -118,7 +121,7 @@ class Tasks:
 
     def _add(self, task: Any) -> None:
         failures.note_functions(task)
-        awaiting.prepare(task)
+        awaiting.prepare_task(task)
         name = name_of(task.name)
         queue = queue_of(self._celery, task.name)
         self._add_handler(self._handlers.run, name, "v1", queue)
@@ -151,7 +154,7 @@ class Tasks:
         # Without an attempt, a code is a person's own choice.
         is_cancelled_by_person = event.state == "CANCELLED" and not event.attempt_id and has_backend
         if is_cancelled_by_person or (event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person):
-            await announcing.send(tx, event, task, has_backend=has_backend)
+            await announcing.send_announcement(tx, event, task, has_backend=has_backend)
         await self._failures(tx, event)
 
     async def _resolved(self, task: Any, tx: Transaction, event: Event) -> None:
@@ -159,7 +162,7 @@ class Tasks:
         from receiver.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
 
         if self._handlers.has_our_backend(task):
-            await announcing.send(tx, event, task, has_backend=True)
+            await announcing.send_announcement(tx, event, task, has_backend=True)
         if (function := self._app.own_function_for(event)) is not None:
             await running.run(function, transaction.call_of(tx), [event])
 
@@ -167,4 +170,4 @@ class Tasks:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 
-tasks_of: Final = cache(Tasks)
+registrar_for: Final = cache(TaskRegistrar)

@@ -18,7 +18,7 @@ import msgspec
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.sdk import InvalidConfiguration
-from receiver.encryption.messages import decrypted
+from receiver.encryption.messages import decrypt_message
 from receiver.observe.find import Told
 from receiver.records.access import LONG_AGO
 from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
@@ -126,7 +126,7 @@ async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[st
 
 def _decoded(stored: Mapping[str, Any]) -> Searched:
     try:
-        text, is_whole, sent_at = searched(decrypted(stored))
+        text, is_whole, sent_at = searched(decrypt_message(stored))
     except InvalidConfiguration:  # a web process need not have the keys
         text, is_whole, sent_at = searched(stored)._replace(is_whole="no_steps" in stored)
     if group := stored["headers"].get("group"):

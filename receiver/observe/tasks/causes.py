@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from receiver.encryption.cipher import RESTORE_KEY, KeyMissing
+from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 
 _LOST: Final = "Its worker was killed, or has lost its connection."
 _TOO_LONG: Final = "It has reached its time limit."
 _STOPPED: Final = "It was asked to stop while it ran."
 _NOT_IN_TIME: Final = "Its worker has ended before it started."
-_NO_KEY: Final = f"The workers that got it lacked an encryption key that it needs. {RESTORE_KEY}"
+_NO_KEY: Final = f"The workers that got it lacked an encryption key that it needs. {RESTORE_KEY_ADVICE}"
 _MEANINGS: Final = {
     "LEASE_EXPIRED": _LOST,
     "LEASE_LOST": _LOST,

@@ -26,8 +26,8 @@ from receiver.records.access import Rows
 from receiver.records.outbox.states import RowState
 from receiver.records.outbox.unsent import UnsentTasks
 from receiver.records.queries import Queries
-from receiver.records.revocations.rows import Revocation, Target, target
-from receiver.records.revocations.statements import revocations_of
+from receiver.records.revocations.rows import Revocation, Target, make_target
+from receiver.records.revocations.statements import find_revocations
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ class _Sent:
     @property
     def target(self) -> Target:
         is_celery = self.kind.payload_version == PAYLOAD_VERSION
-        return target("id", self.labels.get(ID_LABEL, "")) if is_celery else target("key", self.key)
+        return make_target("id", self.labels.get(ID_LABEL, "")) if is_celery else make_target("key", self.key)
 
 
 class Reader:
@@ -159,7 +159,7 @@ class Reader:
         stored_versions = {task_id: version for task_id, version, *_ in views}
         sent = [_sent_in_orbit(one) for one in runs]
         waiting = [what.target for what, one in zip(sent, runs, strict=True) if one.task.state is TaskState.WAITING]
-        revocations = await revocations_of(self._rows, waiting) or []
+        revocations = await find_revocations(self._rows, waiting) or []
         tasks = []
         for what, run in zip(sent, runs, strict=True):
             task_id, created_at = run.task.task_id, parse_time(run.task.created_at, "created_at")
@@ -179,7 +179,7 @@ class Reader:
         blocked = [one.entry.key for one in rows if one.entry.state == RowState.BLOCKED]
         flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
         sent = [_sent_in_outbox(one) for one in rows]
-        revocations = await revocations_of(self._rows, [one.target for one in sent]) or []
+        revocations = await find_revocations(self._rows, [one.target for one in sent]) or []
         return [
             self._task(
                 what,

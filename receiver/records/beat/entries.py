@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.records.outbox.inserts import Write
 
-MOST_ENTRIES: Final = 1000
+MAX_ENTRIES: Final = 1000
 
 _OBSTACLE: Final = "the entry "
 """Begins an `error` that lasts as long as its cause. Any other is the class of the exception of the last run."""
-HELD: Final = f"{_OBSTACLE}is locked by another transaction"
+LOCKED_ERROR: Final = f"{_OBSTACLE}is locked by another transaction"
 
 _TEXT_LENGTH: Final = 255
 _ARGUMENTS: Final = re.compile(r"(?<=\w)\(.*", re.DOTALL)
@@ -52,7 +52,7 @@ _MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) 
 _DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_FORGOTTEN} LIMIT 1000"
 
 
-class Writer(Protocol):
+class BeatWriter(Protocol):
     """An open transaction. Its methods raise the errors of its driver, or of Django."""
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
@@ -62,7 +62,7 @@ class Writer(Protocol):
         """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
 
 
-class Row(NamedTuple):
+class EntryRow(NamedTuple):
     """An entry. `last_run_at` is in UTC, without a time zone."""
 
     entry_id: str
@@ -87,25 +87,25 @@ class BeatEntry(NamedTuple):
     """The class of the exception, if the last run could not be sent, or what keeps the entry from running."""
 
 
-def id_of(name: str) -> str:
+def entry_id_of(name: str) -> str:
     """Return the key of an entry, whose name can have any length."""
     return hashlib.sha256(str(name).encode(errors="backslashreplace")).hexdigest()
 
 
-def shown_name(name: str) -> str:
+def display_name(name: str) -> str:
     """Return a name without arguments. Unless it gets a name, `add_periodic_task` uses the text of the whole call."""
     return _fitting(_ARGUMENTS.sub("(...)", str(name)))
 
 
-def row_of(name: str, task: str, schedule: object, last_run_at: datetime, runs: int) -> Row:
+def make_row(name: str, task: str, schedule: object, last_run_at: datetime, runs: int) -> EntryRow:
     """Return the row for an entry. Like Celery, this takes a time without a zone for UTC."""
     described = " ".join(repr(schedule).split()).removeprefix("<").removesuffix(">")
     if last_run_at.tzinfo is not None:
         last_run_at = last_run_at.astimezone(UTC).replace(tzinfo=None)
-    return Row(id_of(name), shown_name(name), _fitting(str(task)), _fitting(described), last_run_at, runs)
+    return EntryRow(entry_id_of(name), display_name(name), _fitting(str(task)), _fitting(described), last_run_at, runs)
 
 
-def invalid(error: Exception) -> str:
+def invalid_schedule_error(error: Exception) -> str:
     """Return the `error` of an entry whose next run cannot be calculated, such as one for 31 April."""
     return _fitting(f"{_OBSTACLE}has no next run ({class_name(error)})")
 
@@ -114,7 +114,7 @@ def _fitting(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()[:_TEXT_LENGTH]
 
 
-async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MOST_ENTRIES) -> list[BeatEntry]:
+async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MAX_ENTRIES) -> list[BeatEntry]:
     """Return the first entries by name. Only call this if there is a lease, because the table may be missing."""
     rows = await transaction.fetch(_ENTRIES, {**scope, "most": most})
     return [
@@ -123,29 +123,31 @@ async def read_entries(transaction: Transaction, scope: Mapping[str, str], most:
     ]
 
 
-def read(writer: Writer, scope: Mapping[str, str], remember_s: int) -> dict[str, Row]:
+def read_rows(writer: BeatWriter, scope: Mapping[str, str], remember_s: int) -> dict[str, EntryRow]:
     """Return the rows by their ids, with those that were removed less than `remember_s` ago."""
     rows = writer.execute(_READ, {**scope, "remember_s": remember_s})
-    return {row[0]: Row(*row) for row in rows}
+    return {row[0]: EntryRow(*row) for row in rows}
 
 
-def lock_runs(writer: Writer, scope: Mapping[str, str], entry_id: str) -> int | None:
+def lock_run_count(writer: BeatWriter, scope: Mapping[str, str], entry_id: str) -> int | None:
     """Lock an entry's row, and return its number of runs."""
     rows = writer.execute(_LOCK_RUNS, {**scope, "entry_id": entry_id})
     return int(rows[0][0]) if rows else None
 
 
-def write(writer: Writer, scope: Mapping[str, str], row: Row) -> None:
+def write_row(writer: BeatWriter, scope: Mapping[str, str], row: EntryRow) -> None:
     """Create or replace a row."""
     writer.execute(_WRITE, {**scope, **row._asdict()})
 
 
-def set_error(writer: Writer, scope: Mapping[str, str], name: str, error: str | None) -> None:
+def set_error(writer: BeatWriter, scope: Mapping[str, str], name: str, error: str | None) -> None:
     """Change only the error of an entry."""
-    writer.execute(_SET_ERROR, {**scope, "entry_id": id_of(name), "error": error})
+    writer.execute(_SET_ERROR, {**scope, "entry_id": entry_id_of(name), "error": error})
 
 
-def replace_all(writer: Writer, scope: Mapping[str, str], stored: Mapping[str, Row], wanted: Iterable[Row]) -> None:
+def replace_all(
+    writer: BeatWriter, scope: Mapping[str, str], stored: Mapping[str, EntryRow], wanted: Iterable[EntryRow]
+) -> None:
     """Make the table have the `wanted` rows, and mark all others as removed. A run's error is kept."""
     left = dict(stored)
     for row in wanted:
@@ -153,13 +155,13 @@ def replace_all(writer: Writer, scope: Mapping[str, str], stored: Mapping[str, R
         of_run = before.error if before and before.error and not before.error.startswith(_OBSTACLE) else None
         after = row._replace(error=row.error or of_run)
         if after != before:
-            write(writer, scope, after)
+            write_row(writer, scope, after)
     for row in left.values():
         if not row.is_removed:
             writer.execute(_MARK_REMOVED, {**scope, "entry_id": row.entry_id})
 
 
-def delete_forgotten(writer: Writer, scope: Mapping[str, str], remember_s: int) -> None:
+def delete_expired_rows(writer: BeatWriter, scope: Mapping[str, str], remember_s: int) -> None:
     """Delete rows that were removed `remember_s` ago, if the account may. Otherwise, they stay unused."""
     try:
         writer.execute(_DELETE, {**scope, "remember_s": remember_s})

@@ -20,14 +20,16 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.beat.entries import Writer
+    from receiver.records.beat.entries import BeatWriter
 
 LEASE_NAME: Final = "beat"
 LEASE_S: Final = 15
 
 _SELECT: Final = "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
 _LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> ''")
-OF_ALL_QUEUES: Final = f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
+READ_LEASES_OF_ALL_QUEUES: Final = (
+    f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
+)
 _TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (
     "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
@@ -74,7 +76,7 @@ class Candidate(NamedTuple):
     scheduler: str
 
 
-def lease_of(value: str, renewed_at: datetime, now: datetime) -> Lease:
+def parse_lease(value: str, renewed_at: datetime, now: datetime) -> Lease:
     """Return the lease that a row of `receiver_state` has."""
     return Lease(msgspec.json.decode(value, type=Holder), renewed_at.replace(tzinfo=UTC), now.replace(tzinfo=UTC))
 
@@ -82,7 +84,7 @@ def lease_of(value: str, renewed_at: datetime, now: datetime) -> Lease:
 async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Lease | None:
     """Return the lease, or None if the workers do not use `--beat`."""
     row = await if_migrated(transaction.fetch_one(_LEASE, {**scope, "name": LEASE_NAME}))
-    return None if row is None else lease_of(*row)
+    return None if row is None else parse_lease(*row)
 
 
 def is_available(lease: Lease | None, token: str) -> bool:
@@ -90,11 +92,11 @@ def is_available(lease: Lease | None, token: str) -> bool:
     return lease is None or not lease.is_held or compare_digest(lease.holder.token, token)
 
 
-async def take(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
+async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
     """Begin a turn, unless another worker is in charge. Return whether it has begun."""
     value = await state.setdefault(transaction, scope, LEASE_NAME, "")
     ((renewed_at, now),) = await transaction.fetch(_TIMES, {**scope, "name": LEASE_NAME})
-    earlier = lease_of(value, renewed_at, now) if value else None
+    earlier = parse_lease(value, renewed_at, now) if value else None
     if not is_available(earlier, token):
         return False
     failure = earlier.holder.failure if earlier else None
@@ -110,13 +112,13 @@ async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: st
     return holder is not None
 
 
-async def give_up(transaction: Transaction, *, scope: Mapping[str, str], token: str, failure: str | None) -> None:
+async def release(transaction: Transaction, *, scope: Mapping[str, str], token: str, failure: str | None) -> None:
     """End a turn, so that another worker need not wait for the end of its lease."""
     if holder := _if_ours(await state.read(transaction, scope, LEASE_NAME, lock=True), token):
         await _write(transaction, scope, replace(holder, token="", failure=failure or holder.failure))
 
 
-def is_ours(writer: Writer, scope: Mapping[str, str], token: str) -> bool:
+def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> bool:
     """Return whether a turn has the lease. If so, it keeps it until the end of the writer's transaction.
 
     Time does not matter here: until another worker has replaced the token, none has read the state.

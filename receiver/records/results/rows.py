@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
     from receiver.records.outbox.inserts import Write
 
-TASK: Final = ""
-GROUP: Final = "group"
+TASK_PART: Final = ""
+GROUP_PART: Final = "group"
 """Values of the column `part`."""
-COPY: Final = "chord "
+CHORD_COPY_PREFIX: Final = "chord "
 """How the `part` of a chord's copy begins."""
-COPY_S: Final = 3600
+CHORD_COPY_EXPIRY_S: Final = 3600
 """A copy expires after this time, but stays for as long as its chord is open."""
 PIECE_BYTES: Final = 256 * 1024
 UNUSED_PIECES_S: Final = 30 * 24 * 3600
@@ -56,9 +56,11 @@ _FIRST_SUCCESS: Final = f"new.state = 'SUCCESS' AND NOT {_OLD_SUCCESS}"
 _END: Final = _INSERT.format("%(task_id)s, %(ended_at)s")
 _OF_END: Final = ("content", "task_id", "expires_at", "due_at", "ended_at", "state")
 
-WRITE_END: Final = _END + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OF_END)
+WRITE_OUTCOME: Final = _END + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OF_END)
 """The results of different tasks arrive in any order, so an earlier end of the same id replaces no later one."""
-WRITE_SECONDHAND_END: Final = _END + _replace_if(f"{_NOT_OLDER} AND NOT {_OLD_SUCCESS} OR {_FIRST_SUCCESS}", *_OF_END)
+WRITE_SECONDHAND_OUTCOME: Final = _END + _replace_if(
+    f"{_NOT_OLDER} AND NOT {_OLD_SUCCESS} OR {_FIRST_SUCCESS}", *_OF_END
+)
 
 _ENDED_MEANWHILE: Final = (
     "COALESCE(receiver_results.ended_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND), FALSE)"
@@ -95,12 +97,12 @@ def stored_id(text: object) -> str:
     return f"sha256 {hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()}"
 
 
-def part_for(chord: str) -> str:
+def chord_copy_part(chord: str) -> str:
     """Return the `part` of a chord's copies, for the `stored_id` of its group."""
-    return COPY + _digest(chord)
+    return CHORD_COPY_PREFIX + _digest(chord)
 
 
-def in_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:
+def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:
     """Return a short content that refers to pieces, and the statements that write these.
 
     Their names are partly random. Otherwise, an old state that expires could take along those of an end on its way.
@@ -110,17 +112,17 @@ def in_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tup
     common = {"id": result_id, "state": "", "expires_s": due_s}
     return reference, [
         (_OVERWRITE, common | {"part": part, "content": content[start : start + PIECE_BYTES]})
-        for part, start in zip(parts_in(reference), starts, strict=True)
+        for part, start in zip(referenced_parts(reference), starts, strict=True)
     ]
 
 
-def parts_in(content: str) -> list[str]:
+def referenced_parts(content: str) -> list[str]:
     """Return the values of `part` that a content refers to, in their order. Most contents refer to none."""
     found = _PIECES.fullmatch(content)
     return [f"{found[1]} {number:04}" for number in range(int(found[2]))] if found else []
 
 
-def joined(reference: str, pieces: Sequence[bytes]) -> str | None:
+def join_pieces(reference: str, pieces: Sequence[bytes]) -> str | None:
     """Return the content that a reference stands for, or None if pieces are missing or damaged."""
     content = b"".join(pieces).decode(errors="replace")
     return content if _digest(content) in reference else None
@@ -133,19 +135,19 @@ def _digest(content: str) -> str:
 def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[Write]:
     """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
     content, pieces = _fitting(result_id, content)
-    values = {"id": result_id, "part": TASK, "state": state, "content": content, "expires_s": expires_s}
+    values = {"id": result_id, "part": TASK_PART, "state": state, "content": content, "expires_s": expires_s}
     return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]
 
 
 def write_group(result_id: str, content: str, expires_s: int) -> list[Write]:
     """Return the statements that save a group."""
     content, pieces = _fitting(result_id, content)
-    values = {"id": result_id, "part": GROUP, "state": "", "content": content, "expires_s": expires_s}
+    values = {"id": result_id, "part": GROUP_PART, "state": "", "content": content, "expires_s": expires_s}
     return [*pieces, (_OVERWRITE, values)]
 
 
 def _fitting(result_id: str, content: str) -> tuple[str, list[Write]]:
-    return in_pieces(result_id, content, _REPLACED_PIECES_S) if len(content) > PIECE_BYTES else (content, [])
+    return split_into_pieces(result_id, content, _REPLACED_PIECES_S) if len(content) > PIECE_BYTES else (content, [])
 
 
 def forget(result_id: str, part: str) -> Write:

@@ -5,11 +5,17 @@ from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
 from receiver.records.access import named, sql
-from receiver.records.results.rows import COPY, GROUP, TASK, WRITE_END, WRITE_SECONDHAND_END
+from receiver.records.results.rows import (
+    CHORD_COPY_PREFIX,
+    GROUP_PART,
+    TASK_PART,
+    WRITE_OUTCOME,
+    WRITE_SECONDHAND_OUTCOME,
+)
 
-WRITE_ENDS: Final = {
-    False: RepeatedRow(named(WRITE_END)),
-    True: RepeatedRow(named(WRITE_SECONDHAND_END)),
+WRITE_OUTCOMES: Final = {
+    False: RepeatedRow(named(WRITE_OUTCOME)),
+    True: RepeatedRow(named(WRITE_SECONDHAND_OUTCOME)),
 }
 """By whether a state is secondhand; see `receiver.flows.end.State`."""
 FAILED_STEPS: Final = sql(
@@ -28,7 +34,7 @@ _BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
 _THIS: Final = "WHERE result_id = $id AND part = $part"
 _REFERENCE: Final = "LEFT(content, 100)"
 """Enough of a content to tell which pieces it refers to."""
-DUE: Final = sql(
+DUE_PAGE: Final = sql(
     "SELECT due_at, result_id, part, LENGTH(content) FROM receiver_results FORCE INDEX (by_time)"
     " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
     " ORDER BY due_at, result_id, part LIMIT $most"
@@ -37,13 +43,13 @@ LOCK_DUE: Final = sql(
     f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
-_IS_PROGRESS: Final = f"part = '{TASK}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
+_IS_PROGRESS: Final = f"part = '{TASK_PART}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
     f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_BY_KEY} WHERE result_id IN ($ids)"
-    f" AND (part IN ('{TASK}', '{GROUP}') OR LEFT(part, {len(COPY)}) = '{COPY}')"
+    f" AND (part IN ('{TASK_PART}', '{GROUP_PART}') OR LEFT(part, {len(CHORD_COPY_PREFIX)}) = '{CHORD_COPY_PREFIX}')"
 )
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")
-UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
+POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
 POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_THIS}")
 
 WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")

@@ -6,7 +6,7 @@ import hashlib
 from datetime import datetime
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-Kind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
+TargetKind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
 """A termination also has a row of the last two kinds, so that a later revocation neither undoes nor renews it."""
 
 REVOKED: Final = "REVOKED"
@@ -24,7 +24,7 @@ _TARGET_LENGTH: Final = 255
 class Target(NamedTuple):
     """What a revocation names: the key of an App's task, or Celery's id or stamp."""
 
-    kind: Kind
+    kind: TargetKind
     text: str
 
 
@@ -39,14 +39,14 @@ class Revocation(NamedTuple):
         return sent_at is None or (sent_at - self.revoked_at).total_seconds() <= reach_s
 
 
-def target(kind: Kind, text: str) -> Target:
+def make_target(kind: TargetKind, text: str) -> Target:
     """Return a target that fits into its column. Stored rows have this form, so it may never change."""
     if len(text) > _TARGET_LENGTH:
         text = hashlib.sha256(text.encode()).hexdigest()
     return Target(kind, text)
 
 
-def values_of(revoked: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
+def insert_parameters(revoked: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
     """Return the parameters of `INSERT`."""
     return {
         "kind": revoked.kind,

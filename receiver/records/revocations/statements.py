@@ -45,12 +45,12 @@ BLOCKED_AT: Final = sql(
 """A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
 
 
-async def revocations_of(rows: Rows, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
+async def find_revocations(rows: Rows, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
     """Return at least the revocations of these targets, or None if nobody revokes tasks. Safe to cancel."""
     return _revocations_in(await rows.fetch_if_migrated(FIND, **_values_of(targets)))
 
 
-async def revocations_and_awaited(
+async def find_revocations_and_awaited(
     rows: Rows, targets: Collection[Target], result_ids: list[str]
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `revocations_of`. The same query finds those of `result_ids` for whose values a reader waits."""
@@ -64,7 +64,7 @@ async def revocations_and_awaited(
         else:
             awaited = [result_id for kind, result_id, _, _ in found if kind == AWAITED]
             return _revocations_in([row for row in found if row[0] != AWAITED]), awaited
-    return await revocations_of(rows, targets), []
+    return await find_revocations(rows, targets), []
 
 
 def _values_of(targets: Collection[Target]) -> dict[str, list[str]]:
@@ -78,7 +78,7 @@ def _revocations_in(found: list[tuple[Any, ...]]) -> list[tuple[Target, Revocati
     return [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in found if kind]
 
 
-async def written_at(rows: Rows, key: str) -> datetime | None:
+async def find_written_at(rows: Rows, key: str) -> datetime | None:
     """Return when the application wrote the task with this key, or None if it has no row. Safe to cancel."""
     ((created_at,),) = await rows.fetch(SENT_AT, key=key)
     if created_at is None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
-from receiver.encryption.messages import decrypted
+from receiver.encryption.messages import decrypt_message
 from receiver.records.access import named
 from receiver.records.bodies.parts import READ_PARTS
 from receiver.records.outbox import pruning as outbox
@@ -145,6 +145,6 @@ async def message_in(rows: Rows, request: bytes, decode: Callable[[Mapping[str, 
 
 def _decoded(message: Mapping[str, Any]) -> Searched:
     try:
-        return searched(decrypted(message))
+        return searched(decrypt_message(message))
     except KeyMissing:
         return searched(message)._replace(is_whole=False)

@@ -21,7 +21,7 @@ from receiver.records.access import LONG_AGO, Rows, keyset_pages
 from receiver.records.joins import lookups
 from receiver.records.outbox.rows import CALL_S
 from receiver.records.results import statements
-from receiver.records.results.rows import COPY, GROUP, TASK, UNUSED_PIECES_S, parts_in
+from receiver.records.results.rows import CHORD_COPY_PREFIX, GROUP_PART, TASK_PART, UNUSED_PIECES_S, referenced_parts
 from receiver.repair.prune.removal import batches
 from receiver.repair.prune.steps import paced
 
@@ -41,7 +41,7 @@ PROGRESS_AGAIN_S: Final = 3600
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
     """Look at all rows that are due, if the table is there. Raises DatabaseError. Safe to cancel and to repeat."""
     rows = Rows(lane, {}, CALL_S)
-    fetch = partial(rows.fetch_if_migrated, statements.DUE, now=await rows.now(), most=PAGE)
+    fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
         sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice
         for batch in batches(sizes):
@@ -68,32 +68,34 @@ async def _decide(ids: list[str], part: str, tx: Transaction) -> list[tuple[str,
     for result_id, has_expired, content in locked:
         this = {"id": result_id, "part": part}
         if not has_expired:
-            writes.append((statements.UNTIL_EXPIRY, this))
+            writes.append((statements.POSTPONE_UNTIL_EXPIRY, this))
         elif result_id in needed:
             writes.append((statements.POSTPONE, {**this, "seconds": needed[result_id]}))
         else:
             writes.append((statements.DELETE, this))
-            if not part.startswith(COPY):  # a copy shares its pieces with the task's state, which may stay longer
-                pieces += [(result_id, one) for one in parts_in(content)]
+            if not part.startswith(
+                CHORD_COPY_PREFIX
+            ):  # a copy shares its pieces with the task's state, which may stay longer
+                pieces += [(result_id, one) for one in referenced_parts(content)]
     if writes:
         await tx.together(*writes)
     return pieces
 
 
 def _is_outcome(part: str) -> bool:
-    return part == TASK or part.startswith(COPY)
+    return part == TASK_PART or part.startswith(CHORD_COPY_PREFIX)
 
 
 async def _needed_among(tx: Transaction, ids: list[str], part: str) -> dict[str, int]:
     """Return the ids whose rows must stay, each with the seconds until it is due again."""
-    if part == GROUP:
+    if part == GROUP_PART:
         return {}
     if _is_outcome(part):
         return {result_id: CHORD_AGAIN_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
     return {
         result_id: PROGRESS_AGAIN_S if is_progress else UNUSED_PIECES_S
         for result_id, content, is_progress in await tx.fetch(statements.REFERENCES, {"ids": ids})
-        if part in parts_in(content)
+        if part in referenced_parts(content)
     }
 
 

@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from receiver.records.beat.lease import LEASE_NAME, lease_of
+from receiver.records.beat.lease import LEASE_NAME, parse_lease
 from tests.support.beat_fleet import app
 from tests.support.database.admin import named_rows, session, sql
 from tests.support.processes.waiting import eventually, until
@@ -133,7 +133,7 @@ class Fleet:
         async def sender():
             leases = "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE name = %s"
             for row in await sql(self.admin, leases, LEASE_NAME):
-                lease = lease_of(*row)
+                lease = parse_lease(*row)
                 if lease.is_held and lease.holder.worker != but and await self._has_sent(lease.holder, asked_at):
                     return lease.holder.worker
             return None

@@ -42,9 +42,9 @@ api.datetime_to_fakedatetime, api.FakeDatetime.now = _with_fold, staticmethod(_n
 
 def times_of(name, start, *, in_turns):
     """Return each run's entry and minute."""
-    scheduler = schedulers.find(name)
+    scheduler = schedulers.import_scheduler(name)
     if in_turns:
-        scheduler = schedulers.committing(scheduler)
+        scheduler = schedulers.make_committing_class(scheduler)
         scheduler.turn = _turn()
     app.conf.beat_schedule = {
         name: {"task": "note", "schedule": one, "args": [name]} for name, one in SCHEDULES.items()
@@ -76,4 +76,6 @@ def _turn():
         cursor.execute("DELETE FROM receiver_beat")
         cursor.execute("REPLACE INTO receiver_state VALUES ('clock', '', 'beat', %s, NOW())", [holder])
     scope = {"consumer_name": "clock", "queue_id": ""}
-    return SimpleNamespace(scope=scope, token="token", ticked=lambda _: None, end=lambda *why: sys.exit(f"ended {why}"))
+    return SimpleNamespace(
+        scope=scope, token="token", on_tick=lambda _: None, end=lambda *why: sys.exit(f"ended {why}")
+    )

@@ -15,7 +15,7 @@ import celery.app.trace
 from celery import Celery, Task
 from sentry_sdk.integrations.celery import _patch_build_tracer
 
-from receiver.celery.tracer.closure import wrap_function
+from receiver.celery.tracer.closure import wrap_task_function
 from tests.support.receiver.looping_jobs import async_engine
 
 _celerys_tracer = celery.app.trace.build_tracer
@@ -38,7 +38,7 @@ def _run_in_pool(call):
 
 def _stand_in_tracer(name, task, **options):
     tracer = _celerys_tracer(name, task, **options)
-    wrap_function(tracer, _run_in_pool)
+    wrap_task_function(tracer, _run_in_pool)
     return tracer
 
 

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from receiver import App
-from receiver.embedded.node import Node
+from receiver.embedded.node import EmbeddedNode
 
 app = App()
 
@@ -13,7 +13,7 @@ app = App()
 @app.task("spy.report", every_s=1)
 def report():
     gc.unfreeze()
-    (node,) = (one for one in gc.get_objects() if type(one) is Node)
+    (node,) = (one for one in gc.get_objects() if type(one) is EmbeddedNode)
     draft = Path(os.environ["SPY_REPORT"] + ".draft")
     draft.write_text(f"{node.url}\n{node.token.reveal()}\n{dict(os.environ)}")
     draft.rename(os.environ["SPY_REPORT"])

@@ -8,7 +8,7 @@ from orbit.protocol import celery
 from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import Withdrawn
 from orbit.sdk.usercode.results import text_of
-from receiver.celery.tracer.run import continued_members
+from receiver.celery.tracer.run import continuation_fields
 from receiver.flows.end import End, Step, result_with
 
 TASK_ID = "1" * 32
@@ -37,9 +37,9 @@ def test_only_the_value_or_the_failure_is_shown(members, shown):
     [
         (result(WITH_STEP, continued=True), "RETRIED"),
         (result(End(), continued=True), "IGNORED"),
-        (result(End(), **continued_members(Withdrawn("CELERY_REQUEUED"))), "REQUEUED"),
-        (result(End(), **continued_members(Withdrawn("CELERY_REQUEUED", {"exception": "Reject"}))), "RETRIED"),
-        (result(End(), **continued_members(Withdrawn("CELERY_IGNORED"))), "IGNORED"),
+        (result(End(), **continuation_fields(Withdrawn("CELERY_REQUEUED"))), "REQUEUED"),
+        (result(End(), **continuation_fields(Withdrawn("CELERY_REQUEUED", {"exception": "Reject"}))), "RETRIED"),
+        (result(End(), **continuation_fields(Withdrawn("CELERY_IGNORED"))), "IGNORED"),
         (result(WITH_STEP, value={"continued": True}), "SUCCEEDED"),
         ('{"continued":true}', "SUCCEEDED"),
     ],

@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidRequest
 from receiver.outbox.revoked import Lookup, Revoked
-from receiver.records.revocations.rows import target
+from receiver.records.revocations.rows import make_target
 from receiver.records.revocations.statements import FIND
 from receiver.testing import apply, make_event, run_tasks
 from receiver.testing.results import QUEUE_ID
@@ -15,7 +15,7 @@ from tests.support.processes.waiting import until
 from tests.support.receiver import jobs
 from tests.support.receiver.library import engine_of
 
-LOOKUP = Lookup("a", (target("key", "a"),), 0)
+LOOKUP = Lookup("a", (make_target("key", "a"),), 0)
 
 
 async def cancel(shop, key, *, commit=True):

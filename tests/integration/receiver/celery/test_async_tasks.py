@@ -71,7 +71,7 @@ async def test_each_way_to_call_an_async_task_runs_it(site):
         return 2 + await self(number - 1) if number else 0
 
     # Sentry wraps a task when its tracer is built, and so around our wrapper.
-    awaiting.prepare(task)
+    awaiting.prepare_task(task)
     task.__class__.__call__ = _wrap_task_call(task, task.__class__.__call__)
 
     functions = [decorated(double), awaits, applies, lambda number: asyncio.run(task(number))]

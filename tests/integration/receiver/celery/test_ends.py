@@ -9,8 +9,8 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
-from receiver.embedded.access import variables_for
-from receiver.embedded.node import Node
+from receiver.embedded.access import variables_for_node
+from receiver.embedded.node import EmbeddedNode
 from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
@@ -335,10 +335,10 @@ async def test_a_body_that_is_discarded_fails_its_chord_until_it_is_repaired(sit
 async def buttons(site):
     """Yield the quarantine, and "Retry" and "Give up" as a web process has them."""
     variables = {"ORBIT_RECEIVER_DSN": site.dsn.render()}
-    node = Node(variables, background=False, log_level="WARNING", connections=2)
+    node = EmbeddedNode(variables, background=False, log_level="WARNING", connections=2)
     try:
         queue_id = await to_thread(node.start, lambda: False)
-        settings = await located(load_consume_settings(variables_for(node, queue_id, variables)))
+        settings = await located(load_consume_settings(variables_for_node(node, queue_id, variables)))
         async with OrbitClient(settings.url, settings.credentials) as client, Lane(site.dsn, name="page") as lane:
             rows = Quarantine(lane, **settings.scope)
             yield (

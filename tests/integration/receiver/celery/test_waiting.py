@@ -10,7 +10,7 @@ from celery import exceptions
 from receiver.app.gate import gate_of
 from receiver.celery import app_of
 from receiver.celery.messages.conversion import PAYLOAD_VERSION
-from receiver.celery.results.waiting import Wait
+from receiver.celery.results.waiting import WaitHint
 from receiver.outbox.revoked import Revoked
 from receiver.records.revocations.statements import FIND_WITH_AWAITED
 from tests.support.database import admin
@@ -21,7 +21,7 @@ QUEUE_ID = "a" * 32
 
 @pytest.fixture
 async def gate(site, receiver, monkeypatch):
-    monkeypatch.setattr(Wait, "_paused_until", 0.0)
+    monkeypatch.setattr(WaitHint, "_paused_until", 0.0)
     app_of(site.app).discover()
     made = gate_of(app_of(site.app))
     made.revoked, made.has_blocked = Revoked(receiver.lane(), QUEUE_ID), lambda: False

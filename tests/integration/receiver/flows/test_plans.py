@@ -20,7 +20,7 @@ from receiver.records.joins import lookups
 from receiver.records.joins.states import id_of_after
 from receiver.records.outbox import blocked, claims
 from receiver.records.outbox.inserts import query_for_keys
-from receiver.records.revocations.rows import target
+from receiver.records.revocations.rows import make_target
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
@@ -95,7 +95,7 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
         await flows.commit(partial(step.cancel, "cancelled"))
         async with counted(flows, reads, "round"):
             await flows.checks(lane).check_due()
-        assert await Revoked(lane, QUEUE_ID).find(Lookup("cancelled", (target("key", "cancelled"),), 0))
+        assert await Revoked(lane, QUEUE_ID).find(Lookup("cancelled", (make_target("key", "cancelled"),), 0))
         await flows.end(key_of(1), task_id=new_id(), retry_of=key_of(1))
         about = {"key": key_of(2), "queue_id": QUEUE_ID}
         await lane.run(partial(repairs.note_discarded_result, task_id=key_of(2), **about), budget_s=30)

@@ -16,7 +16,7 @@ from receiver.flows.end import Chord, End, Member, result_with, step_of
 from receiver.handler.mistakes import Mistakes
 from receiver.outbox.request import row_of
 from receiver.outbox.revoked import Lookup, Revoked
-from receiver.records.revocations.rows import target
+from receiver.records.revocations.rows import make_target
 from receiver.restore.replay import ReplayHandler
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
@@ -205,7 +205,7 @@ async def test_a_result_that_overtakes_the_relay_can_be_read_by_the_task_that_it
 
 
 async def is_revoked(flows, key):
-    return bool(await Revoked(flows.lane(), QUEUE_ID).find(Lookup(key, (target("key", key),), 0)))
+    return bool(await Revoked(flows.lane(), QUEUE_ID).find(Lookup(key, (make_target("key", key),), 0)))
 
 
 def cancel(key):

@@ -12,7 +12,7 @@ from orbit.mysql.dsn import DSN
 from receiver.celery.apps import TRANSPORT, has_transport
 from receiver.celery.database import from_celery
 from receiver.celery.sending.misspelt import ignored_in
-from receiver.celery.worker.tasks import Tasks
+from receiver.celery.worker.tasks import TaskRegistrar
 from receiver.config.url import dsn_of_url
 from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS
 
@@ -114,7 +114,7 @@ def test_transport_options_that_celery_does_not_read_are_reported(make_app, name
 def test_a_transport_that_celery_does_not_read_is_refused_with_a_name_that_it_reads(make_app):
     settings = {"BROKER_URL": "memory://", "CELERY_BROKER_TRANSPORT": TRANSPORT}
     with pytest.raises(SETTINGS_ERRORS, match="name it BROKER_TRANSPORT"):
-        Tasks(SimpleNamespace(celery=make_app("shop", **settings)))
+        TaskRegistrar(SimpleNamespace(celery=make_app("shop", **settings)))
     assert has_transport(make_app("shop", **settings, BROKER_TRANSPORT=TRANSPORT))
 
 

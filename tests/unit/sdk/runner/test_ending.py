@@ -23,7 +23,7 @@ def attempt():
 def run(request, attempt):
     """Run a task's coroutine to its end, on a loop that outlives it."""
     if request.param == "as a task of Celery":
-        return lambda coroutine: asyncio.to_thread(call_to_end, attempt, lambda: loops.run(coroutine))
+        return lambda coroutine: asyncio.to_thread(call_to_end, attempt, lambda: loops.run_coroutine(coroutine))
     return lambda coroutine: asyncio.create_task(await_to_end(attempt, coroutine))
 
 

@@ -54,14 +54,14 @@ def unpacked(packed, seen=lambda level, ends, chord: None):
     while ends:
         carried, levels = [], levels + 1
         for end in ends:
-            assert packing.size_of(end) <= packing.ROOM + KIB
+            assert packing.encoded_size(end) <= packing.AVAILABLE_BYTES + KIB
             for state in end.states:
-                whole = "".join(pieces[state.id, part] for part in results.parts_in(state.content))
+                whole = "".join(pieces[state.id, part] for part in results.referenced_parts(state.content))
                 found["state", state.id, whole or state.content] += 1
             found.update(("member", member.id) for member in end.members)
             for chord, step in [*((one.id, one.step) for one in end.chords), *((None, one) for one in end.steps)]:
                 if (message := message_of(step))["queue"] == ANY_WORKER:
-                    carried.append(packing.carried_in(message["end"]))
+                    carried.append(packing.unpack_carried_part(message["end"]))
                 else:
                     found["step", step.key, chord, message["body"]] += 1
                     seen(levels, len(ends), chord)
@@ -82,10 +82,10 @@ def contents_of(collector):
 @pytest.mark.parametrize("seed", range(30))
 def test_an_end_fits_and_loses_nothing(seed):
     chance = random.Random(seed)
-    collector, room = random_end(chance), chance.choice([packing.ROOM, 20 * KIB, 1800])
-    packed = packing.packed(collector, HEADERS, room)
+    collector, room = random_end(chance), chance.choice([packing.AVAILABLE_BYTES, 20 * KIB, 1800])
+    packed = packing.pack(collector, HEADERS, room)
     is_whole = unpacked(packed)[0] == contents_of(collector)  # a difference would be too long to print
-    assert (is_whole, packing.size_of(packed.end) <= room) == (True, True)
+    assert (is_whole, packing.encoded_size(packed.end) <= room) == (True, True)
     # These must commit with the result itself.
     assert (packed.end.states[0].id, packed.end.members[0].id, packed.end.closed) == ("own", "own", ["closed"])
 
@@ -94,7 +94,7 @@ def test_an_end_fits_and_loses_nothing(seed):
 def test_carriers_can_need_a_carrier(room):
     """Packing also comes to an end if nothing can fit."""
     collector = Collector(new_id(), "own", sent=[sent("x" * 50 * KIB) for _ in range(20)])
-    found, levels = unpacked(packing.packed(collector, HEADERS, room))
+    found, levels = unpacked(packing.pack(collector, HEADERS, room))
     assert (found == contents_of(collector), levels >= 2) == (True, True)
 
 
@@ -104,7 +104,7 @@ def test_no_member_can_be_sent_before_its_chord(chords):
     members = [sent("x" * 50 * KIB) for _ in range(20)]
     collector = Collector(new_id(), "own", sent=[*(sent("x" * 50 * KIB, str(one)) for one in range(chords)), *members])
     places = {True: [], False: []}
-    packed = packing.packed(collector, HEADERS, packing.ROOM)
+    packed = packing.pack(collector, HEADERS, packing.AVAILABLE_BYTES)
     found, _ = unpacked(packed, lambda level, ends, chord: places[chord is not None].append((level, ends)))
     assert found == contents_of(collector)
     assert max(places[True]) <= min(places[False])

@@ -8,7 +8,7 @@ from typing import Any
 from celery.local import Proxy
 
 
-class StandIn(Proxy):  # type: ignore[misc]  # - Celery ships no types
+class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
     """A task with another body. Signals take a Proxy for its task."""
 
     __slots__ = ("run",)
