@@ -30,7 +30,7 @@ from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
 from receiver.config.names import DEFAULT_NAME
 from receiver.encryption.keys import configured_keys
-from receiver.flows.end import carried_by, has_end, without_end
+from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
 from receiver.handler.router import OTHERS, NoRoute, Router
 from receiver.handler.secrecy import note_decrypted
 
@@ -261,7 +261,7 @@ class App(Router, WorkerRunner):
 
     def _function_for(self, event: Event) -> Function | None:
         """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
-        if has_end(event):
+        if has_outcome(event):
             return self._function_beside_end(event)
         if (versions := exactly_once.versions_in(event)) is None:
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
@@ -292,27 +292,27 @@ class App(Router, WorkerRunner):
     def _function_beside_end(self, event: Event) -> Function | None:
         """An end that only a later release can write waits for a process of that release."""
         try:
-            is_continued = carried_by(event).continued
+            is_continued = parse_result(event).continued
         except msgspec.ValidationError:
             raise NoRoute from None
         return None if is_continued else self.own_function_for(event)
 
     def _shown(self, event: Event) -> Event:
-        if has_end(event) and carried_by(event).encrypted is not None:
+        if has_outcome(event) and parse_result(event).encrypted is not None:
             note_decrypted()
-        return without_end(event)
+        return strip_outcome(event)
 
     def _concluder(self) -> Conclude:
         """A task of Celery has no key that an application could wait for, so its results need no look at the joins."""
-        from receiver.flows.conclusion import Concluder  # a process that only defines tasks needs no lane
+        from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks needs no lane
 
-        return Concluder(lambda event: event.handler not in self._celery_names)
+        return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 
     def _conclude_one(self, transaction: mysql.Transaction, event: Event) -> None:
-        from receiver.flows.conclusion import add_end
+        from receiver.flows.commit_hook import add_outcome
 
-        if has_end(event):
-            add_end(transaction, event, carried_by(event).end)
+        if has_outcome(event):
+            add_outcome(transaction, event, parse_result(event).end)
 
     def _task_defaults(self) -> TaskDefaults:
         """Return the options that every definition starts with."""

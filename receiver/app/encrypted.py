@@ -1,6 +1,6 @@
 """The payload and the result of an encrypted task.
 
-Its payload is an object whose only member has the ciphertext. Its result has the form of `receiver.flows.end`, even if
+Its payload is an object whose only member has the ciphertext. Its result has the form of `receiver.flows.outcome`, even if
 nothing follows from it. A receiver of 0.6.0 refuses that form, and so never gives a function a ciphertext for a value.
 Stored tasks have both forms, so they may only grow.
 """
@@ -29,7 +29,7 @@ from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
-from receiver.flows.end import End, result_with
+from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.handler.secrecy import Secrecy, within
 from receiver.outbox.keys import arguments_in
 from receiver.records.outbox.inserts import DIGEST_LABEL
@@ -147,7 +147,7 @@ def result_for(value: object, task_id: str) -> object:
     """Return the result for a task's value. One that cannot be a result stays as it is, so the runner refuses it."""
     with suppress(TooLarge, Unfit):
         text = text_of(value, _LIMITS)
-        return None if text is None else result_with(End(), task_id, **members_for(text.encode()))
+        return None if text is None else build_result(TaskOutcome(), task_id, **members_for(text.encode()))
     return value
 
 
@@ -174,5 +174,5 @@ def encrypting_failures(task_id: str) -> Iterator[None]:
         for one in members(error):
             if isinstance(one, WorkerFailure | WorkerCancelled) and one.details is not None:
                 with suppress(TooLarge, Unfit):  # the runner refuses such details
-                    one.details = result_with(End(), task_id, **members_for_failure(one.details))
+                    one.details = build_result(TaskOutcome(), task_id, **members_for_failure(one.details))
         raise

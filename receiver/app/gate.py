@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
 from receiver.app import exactly_once
-from receiver.flows.end import has_only_states
+from receiver.flows.outcome import has_only_states
 from receiver.outbox.revoked import Lookup
 from receiver.records.revocations.rows import REVOKED, make_target
 

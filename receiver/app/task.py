@@ -25,7 +25,7 @@ from receiver.app.signatures import (
     with_result,
 )
 from receiver.encryption.keys import configured_keys, should_encrypt
-from receiver.flows.end import without_end
+from receiver.flows.outcome import strip_outcome
 from receiver.handler.router import STATES
 from receiver.handler.secrecy import has_decrypted
 from receiver.outbox.keys import DJANGO_TASK, key_for
@@ -259,7 +259,7 @@ class Task(Generic[T, R, F]):
         return execute(PROGRESS, wanted)
 
     def _decode(self, event: Event) -> R:
-        return self._decoder(without_end(event).result)
+        return self._decoder(strip_outcome(event).result)
 
     @cached_property
     def _decoder(self) -> Callable[[str | None], R]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 TRANSPORT: Final = "receiver.celery:Transport"
-FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
+RESULT_FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
 """Each task, whether its function is for a success, and the function. Asking a task for its name would be too early."""
 _APPS: Final[dict[Any, App]] = {}
 
@@ -37,21 +37,21 @@ def on_failure(task: Any) -> Callable[[F], F]:
 
 
 def _attach(task: Any, success: bool, function: F) -> F:
-    FUNCTIONS.append((task, success, function))
+    RESULT_FUNCTIONS.append((task, success, function))
     return function
 
 
 def celery_apps() -> list[Any]:
     """Return the Celery apps of this process that name the transport."""
-    return [celery for celery in list(_get_active_apps()) if has_transport(celery)]
+    return [celery for celery in list(_get_active_apps()) if uses_our_transport(celery)]
 
 
-def has_transport(celery: Any) -> bool:
+def uses_our_transport(celery: Any) -> bool:
     """Whether a Celery app names the transport."""
     return "receiver.celery" in str(celery.conf.broker_transport)
 
 
-def sender_of(message: Message) -> Any:
+def find_sending_app(message: Message) -> Any:
     """Return the app that has sent a message, or None if no app names the transport.
 
     kombu does not tell a transport, and apps share their connections. They also share their tasks by default, so the
@@ -64,7 +64,7 @@ def sender_of(message: Message) -> Any:
     return next((one for one in ranked if message["headers"].get("task") in one.tasks), ranked[0] if apps else None)
 
 
-def name_of_app(given: str) -> str:
+def resolve_app_name(given: str) -> str:
     """Return `module:name` of the app that `celery -A` finds for a name in another form. Raises SettingsError."""
     try:
         found = find_app(given)

@@ -23,14 +23,14 @@ from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
 
 from receiver.celery import failures
-from receiver.celery.apps import celery_apps, has_transport
+from receiver.celery.apps import celery_apps, uses_our_transport
 from receiver.celery.messages import encrypted
-from receiver.celery.messages.conversion import MESSAGE_BYTES
+from receiver.celery.messages.conversion import MAX_MESSAGE_BYTES
 from receiver.celery.results import bulk, chords, contents, members
 from receiver.celery.results.waiting import WaitHint
-from receiver.celery.sending import alone, collecting
+from receiver.celery.sending import collecting, own_connection
 from receiver.celery.tracer import awaiting, errbacks
-from receiver.flows.end import State
+from receiver.flows.outcome import BackendState
 from receiver.handler.secrecy import note_decrypted
 from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
@@ -76,12 +76,12 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
         """
         is_unseen = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
-        if is_unseen and awaiting.is_unstarted_coroutine(result) and has_transport(self.app):
+        if is_unseen and awaiting.is_unstarted_coroutine(result) and uses_our_transport(self.app):
             result.close()
             raise EncodeError(_IMPORTED_TOO_LATE.format(request.task))
         _note_end(task_id)
         super().mark_as_done(task_id, result, request, *arguments, **options)
-        if (collector := collecting.current()) is not None and collector.celery_id == task_id:
+        if (collector := collecting.current_collector()) is not None and collector.celery_id == task_id:
             collector.has_succeeded = True
 
     def mark_as_failure(
@@ -97,7 +97,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         As with Redis, a hook cannot take back its task's success. The worker still can, as for a time limit.
         """
-        collector = collecting.current()
+        collector = collecting.current_collector()
         keeps_success = collector is not None and collector.has_succeeded and self.app.current_task is not None
         _note_end(task_id, failed=request is not None and not keeps_success)
         super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
@@ -126,39 +126,39 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     ) -> object:
         """Raises EncodeError for a value that is too large, with which the tracer fails the task."""
         row = self._row(task_id, result, state, traceback, request)
-        if (collector := collecting.after_end()) is None:
-            running = collecting.current()
+        if (collector := collecting.collector_if_task_ended()) is None:
+            running = collecting.current_collector()
             age_s = running.age_s if running else None
-            alone.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
+            own_connection.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
 
-    def _row(self, task_id: str, result: object, state: str, traceback: str | None, request: Any) -> State:
+    def _row(self, task_id: str, result: object, state: str, traceback: str | None, request: Any) -> BackendState:
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
             meta["root_id"] = getattr(request, "root_id", None)  # for the callback
-        collector = collecting.current()
+        collector = collecting.current_collector()
         raised = collector.error if collector is not None and collector.celery_id == task_id else None
         if raised is not None and state in states.EXCEPTION_STATES and not self._is_exception(result):
-            meta[_RAISED] = failures.short_form_of(raised)
+            meta[_RAISED] = failures.serialize_exception(raised)
         serialized = self.encode(meta)
-        if len(serialized) > MESSAGE_BYTES and state in states.EXCEPTION_STATES:
+        if len(serialized) > MAX_MESSAGE_BYTES and state in states.EXCEPTION_STATES:
             error = self._exception_in(meta)
             short = {
-                "result": error and failures.short_form_of(error),
-                "traceback": failures.short_traceback(traceback),
+                "result": error and failures.serialize_exception(error),
+                "traceback": failures.truncate_traceback(traceback),
             }
             serialized = self.encode(meta | short)
-        elif len(serialized) > MESSAGE_BYTES and (size := len(self.encode(result))) > MESSAGE_BYTES:
+        elif len(serialized) > MAX_MESSAGE_BYTES and (size := len(self.encode(result))) > MAX_MESSAGE_BYTES:
             raise EncodeError(
-                f"the value of task {task_id} has {size} bytes, but at most {MESSAGE_BYTES} are allowed; store the data"
+                f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the data"
                 " elsewhere, and return its key"
             )
         is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
         secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
         content = contents.encode_content(serialized, is_encrypted=encrypted.is_state_encrypted())
-        return State(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
+        return BackendState(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 
     def meta_from_decoded(self, meta: dict[str, Any]) -> dict[str, Any]:
         """Unlike Celery, also read a failure for which `update_state` has stored something else than an exception.
@@ -268,14 +268,14 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         return meta
 
     def _forget(self, task_id: str) -> None:
-        result_id, collector = stored_id(task_id), collecting.current()
+        result_id, collector = stored_id(task_id), collecting.current_collector()
         if collector is not None and result_id in collector.states:
             collector.states[result_id] = msgspec.structs.replace(collector.states[result_id], expires_s=0)
-        alone.commit(None, [results.forget(result_id, results.TASK_PART)])
+        own_connection.commit(None, [results.forget(result_id, results.TASK_PART)])
 
     def _save_group(self, group_id: str, result: Any) -> Any:
         content = contents.encode_content(self.encode({"result": result.as_tuple()}))
-        alone.commit(None, results.write_group(stored_id(group_id), content, self._expires_s))
+        own_connection.commit(None, results.write_group(stored_id(group_id), content, self._expires_s))
         return result
 
     def _restore_group(self, group_id: str) -> dict[str, Any] | None:
@@ -284,7 +284,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         return None
 
     def _delete_group(self, group_id: str) -> None:
-        alone.commit(None, [results.forget(stored_id(group_id), results.GROUP_PART)])
+        own_connection.commit(None, [results.forget(stored_id(group_id), results.GROUP_PART)])
 
     def apply_chord(self, header_result_args: Sequence[Any], body: Any, **options: Any) -> None:
         """Write the chord's join, before any member is sent. With another transport, as in tests, Celery polls."""
@@ -314,7 +314,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         with members.collector_for(self.app, request) as collector:
             stored = collector.states.get(member_id)
             # A failure that was marked elsewhere is already stored, and this invisible row would replace it.
-            lacks_failure = stored is None and collector is collecting.current()
+            lacks_failure = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_failure:
                 row = self._row(request.id, self.encode_result(result, state), state, None, request)
@@ -323,13 +323,13 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
 
 def _note_end(task_id: str, *, failed: bool = False) -> None:
-    if (collector := collecting.current()) is not None:
+    if (collector := collecting.current_collector()) is not None:
         collector.note_end(task_id, failed=failed)
 
 
 def _collected(result_id: str) -> str | None:
     """A hook of the running task sees its end, as it would with any other backend."""
-    collector = collecting.current()
+    collector = collecting.current_collector()
     own = None if collector is None else collector.states.get(result_id)
     return own.content if own and own.expires_s else None
 
@@ -343,7 +343,7 @@ def _serialized_in(content: str) -> bytes | str:
 def _whole(result_id: str, content: str) -> str:
     if not (parts := results.referenced_parts(content)):
         return content
-    rows = alone.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})
+    rows = own_connection.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})
     if (whole := results.join_pieces(content, [piece for (piece,) in rows])) is None:
         raise BackendError(f"the large result of {result_id} is missing in receiver_results, as after a restore")
     return whole

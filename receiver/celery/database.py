@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-def dsn_in(celery: Any) -> str | None:
+def dsn_from_settings(celery: Any) -> str | None:
     """Return the DSN for an app's setting, or None if it has none. Raises SettingsError and InvalidDSN."""
     url = celery.conf.get(URL_SETTING) or celery.conf.get(PREFIXED_URL_SETTING)
     if isinstance(url, str):
@@ -41,7 +41,7 @@ def _translate(url: object) -> str:
     return dsn
 
 
-def from_celery(variables: Mapping[str, str]) -> dict[str, str]:
+def dsn_variable_from_celery(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the DSN's variable if it is not set, and an app names the database. Raises SettingsError and InvalidDSN.
 
     As with Django, a variable that is set can give another account or address, but not another database.
@@ -62,7 +62,7 @@ def from_celery(variables: Mapping[str, str]) -> dict[str, str]:
 
 def database_variables() -> Mapping[str, str]:
     """Return variables that have the DSN for a sender, and maybe nothing else. Raises SettingsError and InvalidDSN."""
-    variables = from_celery(os.environ) or os.environ
+    variables = dsn_variable_from_celery(os.environ) or os.environ
     if not (variables.get(DSN_VARIABLE) or variables.get(f"{DSN_VARIABLE}_FILE")):
         raise SettingsError(
             DSN_VARIABLE,
@@ -71,12 +71,12 @@ def database_variables() -> Mapping[str, str]:
     return variables
 
 
-def variables_of(celery: Any) -> dict[str, str]:
+def environment_for_app(celery: Any) -> dict[str, str]:
     """Return a copy of the environment with the app's database, and let advised commands name the app.
 
     Raises SettingsError and InvalidDSN.
     """
-    found = from_celery(os.environ)
+    found = dsn_variable_from_celery(os.environ)
     if found and advice.program is None:
         advice.name_app(_name_of(celery))
     return {**os.environ, **found}
@@ -103,7 +103,7 @@ def _collect_once(_conflict: frozenset[str]) -> None:
 
 def _dsns_of_apps() -> dict[str, str]:
     """Return each DSN with the name of an app that has it."""
-    return {dsn: str(app.main) for app in list(_get_active_apps()) if (dsn := dsn_in(app))}
+    return {dsn: str(app.main) for app in list(_get_active_apps()) if (dsn := dsn_from_settings(app))}
 
 
 def _name_of(celery: Any) -> str:

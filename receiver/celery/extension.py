@@ -64,9 +64,9 @@ class CeleryExtension(Extension):
         """Check Celery's tasks, schedule and settings."""
         if app.celery is None:
             return ()
-        from receiver.celery.sending.misspelt import ignored_in
+        from receiver.celery.sending.misspelt import find_ignored_options
 
-        return ignored_in(app.celery, checked)
+        return find_ignored_options(app.celery, checked)
 
     def encryption_options(self, app: App) -> Mapping[str, object]:
         """Read the attribute of each task."""
@@ -80,9 +80,9 @@ class CeleryExtension(Extension):
         """Recognise the callback of `delay_on_commit`."""
         if "celery" not in sys.modules:
             return False
-        from receiver.celery.sending.transactional import would_join
+        from receiver.celery.sending.transactional import is_transactional_send
 
-        return would_join(callback)
+        return is_transactional_send(callback)
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
         """Follow the settings of Celery's worker."""

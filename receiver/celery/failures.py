@@ -30,7 +30,7 @@ class Discarded(Exception):
     """A person has discarded the result for which an `exactly_once` body would have run."""
 
 
-def details_of(error: BaseException) -> dict[str, str]:
+def failure_details(error: BaseException) -> dict[str, str]:
     """Return what Orbit stores of any task's exception, for its page and its count of causes."""
     described = traceback.TracebackException.from_exception(error)
     lines = "".join(line[:_MESSAGE_MOST].rstrip("\n") + "\n" for line in described.format())
@@ -42,7 +42,7 @@ def details_of(error: BaseException) -> dict[str, str]:
     }
 
 
-def note_functions(task: Any) -> None:
+def register_task_code(task: Any) -> None:
     """Remember where a task's own code begins, so that no cause names a base class or decorator that calls it."""
     if task.name.startswith("celery."):  # such a task only calls others
         return
@@ -70,7 +70,7 @@ def _as_utf8(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def short_form_of(error: BaseException) -> dict[str, object]:
+def serialize_exception(error: BaseException) -> dict[str, object]:
     """Return an exception in the form of Celery's result backends, with a bounded size.
 
     Its arguments are shortened one by one, because its class may need all of them.
@@ -83,25 +83,25 @@ def short_form_of(error: BaseException) -> dict[str, object]:
 def _short_argument(argument: object) -> object:
     if len(json.dumps(argument)) <= _TEXT_MOST:
         return argument
-    return argument[:_MESSAGE_MOST] if isinstance(argument, bytes) else shortened(str(argument))
+    return argument[:_MESSAGE_MOST] if isinstance(argument, bytes) else truncate_text(str(argument))
 
 
-def shortened(text: str) -> str:
+def truncate_text(text: str) -> str:
     """Return the beginning of a text, and say how much is left out."""
     left_out = len(text) - _TEXT_MOST
     return f"{text[:_TEXT_MOST]}... ({left_out} more characters)" if left_out > 0 else text
 
 
-def short_traceback(text: str | None) -> str | None:
+def truncate_traceback(text: str | None) -> str | None:
     """Return both ends of a long traceback. Its end alone may be nothing but the exception's message."""
     if text is None or len(text) <= 2 * _TEXT_MOST:
         return text
-    return f"{shortened(text[:-_TEXT_MOST])}\n{text[-_TEXT_MOST:]}"
+    return f"{truncate_text(text[:-_TEXT_MOST])}\n{text[-_TEXT_MOST:]}"
 
 
-def end_of(error: Exception) -> dict[str, object]:
+def failure_outcome(error: Exception) -> dict[str, object]:
     """Return the `end` that announces a failure. It has the exception in the form of Celery's result backends."""
-    exception = short_form_of(error)
+    exception = serialize_exception(error)
     where = "".join(traceback.format_tb(error.__traceback__))[-_TEXT_MOST:]
     # As text within the text, because a task's payload may not have every string that an exception can have.
     described = json.dumps({"exception": exception, "traceback": where})
@@ -109,8 +109,8 @@ def end_of(error: Exception) -> dict[str, object]:
     return {"state": "FAILED", "code": "TASK_RAISED", "error": described}
 
 
-def error_in(end: Mapping[str, str], task: Any) -> Exception:
-    """Return the exception that `end_of` has described."""
+def restore_exception(end: Mapping[str, str], task: Any) -> Exception:
+    """Return the exception that `failure_outcome` has described."""
     described = json.loads(end["error"])
     error: Exception = task.backend.exception_to_python(described["exception"])
     if described["traceback"]:

@@ -11,12 +11,12 @@ from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
-from receiver.celery.apps import sender_of
+from receiver.celery.apps import find_sending_app
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
 from receiver.celery.sending import outages, own_queues, pools, writing
-from receiver.celery.sending.refused import Features, NotOffered
+from receiver.celery.sending.unsupported import Features, NotOffered
 
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
@@ -45,7 +45,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
     def basic_publish(self, message: Message, exchange: str, routing_key: str, **_: object) -> None:
         """Write a remote command, or a task for each queue that the message is routed to."""
-        celery = sender_of(message)
+        celery = find_sending_app(message)
         is_broadcast = self.typeof(exchange).type == "fanout"
         self._inplace_augment_message(message, exchange, routing_key)
         if celery is None:
@@ -73,7 +73,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
-        sent = first_sent.members_for(message["headers"], step_id_of(message))
+        sent = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **sent})
         if outages.is_in_beat():

@@ -23,10 +23,10 @@ def full_name(given: str) -> str:
         return given
     try:
         with needing("celery"):
-            from receiver.celery.apps import name_of_app
+            from receiver.celery.apps import resolve_app_name
     except MissingExtra as error:
         raise SettingsError("--app", str(error)) from None
-    return name_of_app(given)
+    return resolve_app_name(given)
 
 
 def use_app(name: str) -> None:
@@ -36,13 +36,13 @@ def use_app(name: str) -> None:
     os.environ.update(from_running_django(os.environ))  # the app's module may have named Django's settings
     found = {}
     if app.celery is not None:
-        from receiver.celery.database import from_celery
+        from receiver.celery.database import dsn_variable_from_celery
 
         try:
             app.celery.conf.get("imports")  # Celery imports its settings at their first use
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
-        os.environ.update(found := from_celery(os.environ))
+        os.environ.update(found := dsn_variable_from_celery(os.environ))
     if advice.program is None and (found or named_app()):
         advice.name_app(name)
 

@@ -12,7 +12,7 @@ from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatRows
 from receiver.observe.stalls.internal import cancelled_chords
-from receiver.records.joins.states import State
+from receiver.records.joins.states import JoinState
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S
 from receiver.restore.gone import Gone
@@ -32,7 +32,7 @@ async def dismiss(settings: ConsumeSettings) -> None:
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
         chords = await dismiss_lost(lane, settings.credentials.queue_id)
         cancelled = await cancelled_chords(client, lane, settings.subscription_id)
-        chords += await dismiss_chords(lane, [chord.join for chord in cancelled], State.RELEASED)
+        chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
         schedule = await BeatRows(lane, settings.scope, budget_s=CALL_S).dismiss()
     if gone:
         say(f"at least {len(gone)} lost results")

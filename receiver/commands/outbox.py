@@ -17,7 +17,7 @@ from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.flows import repairs
-from receiver.flows.reading import Flow, Flows
+from receiver.flows.reading import Flow, FlowReader
 from receiver.observe.find import with_progress
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
@@ -43,7 +43,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
     """Print the open and the blocked rows, or all."""
     out = Printer(as_json, ("key", "state", "reason"))
     async with _opened(settings) as (lane, rows):
-        flows = Flows(lane, settings.credentials.queue_id)
+        flows = FlowReader(lane, settings.credentials.queue_id)
         blocked: set[tuple[str, str]] = set()  # each check moves such a row to a later page
         with out.table(nothing="no tasks wait in the outbox"):
             async for page in rows.pages(*(RowState if everything else (*_OPEN, RowState.BLOCKED))):
@@ -109,7 +109,7 @@ def _require_one(keys: Sequence[str], *, everything: bool) -> None:
 async def _blocked(settings: Settings, lane: Lane, rows: Outbox, keys: Sequence[str]) -> list[Flow]:
     """Return the flows of this queue's blocked rows with these keys."""
     own = {(one.key, one.queue_id) for one in await rows.own(await rows.keyed(*keys)) if one.state == RowState.BLOCKED}
-    flows = await Flows(lane, settings.credentials.queue_id).of_keys([key for key, _ in own])
+    flows = await FlowReader(lane, settings.credentials.queue_id).of_keys([key for key, _ in own])
     return [one for one in flows if (one.join.key, one.join.queue_id) in own]
 
 

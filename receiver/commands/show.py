@@ -30,7 +30,7 @@ from receiver.commands.reading import (
 )
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.commands.tasks import say_state
-from receiver.flows.reading import Flows
+from receiver.flows.reading import FlowReader
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
 from receiver.observe.flows import progress_of
 from receiver.records.body import Body, body_of
@@ -127,7 +127,7 @@ async def _named(settings: Settings, queries: Queries, rows: Quarantine, typed: 
 async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> None:
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         queue_id = settings.credentials.queue_id
-        if (flow := await Flows(lane, queue_id).find(typed)) is None:
+        if (flow := await FlowReader(lane, queue_id).find(typed)) is None:
             return
         rows = await Outbox(lane, queue_id).keyed(flow.join.key or "")
     row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
@@ -145,7 +145,7 @@ async def _in_outbox(settings: Settings, key: str) -> Entry | None:
         outbox = Outbox(lane, settings.credentials.queue_id)
         rows = await outbox.keyed(key)
         rows = await with_progress(
-            Flows(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
+            FlowReader(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
         )
     return min(rows, key=lambda one: one.state == RowState.SUBMITTED, default=None)
 

@@ -26,7 +26,7 @@ from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
 from receiver.embedded.halt import halt_after_restore
-from receiver.flows.checks import Checks
+from receiver.flows.checks import JoinChecker
 from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
@@ -299,7 +299,7 @@ def _checks(
     """Return the check of blocked rows. Only an App's views show that the rows of its result functions are stored."""
     if not isinstance(settings.handler, App):
         return None
-    return Checks(
+    return JoinChecker(
         lanes,
         settings.credentials.queue_id,
         lambda: [settings.consumer_name, *admission.earlier_names],

@@ -139,9 +139,9 @@ class _Dashboard:
         celery = getattr(self._app, "celery", self._app)  # an App has a Celery app or None
         if celery is None:
             return dict(os.environ)
-        from receiver.celery.database import variables_of  # it needs Celery
+        from receiver.celery.database import environment_for_app  # it needs Celery
 
-        return variables_of(celery)
+        return environment_for_app(celery)
 
 
 @cache

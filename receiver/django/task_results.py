@@ -15,7 +15,7 @@ from receiver.app.encrypted import plain_payload
 from receiver.django.installed import DJANGO_TASK_HANDLER as DJANGO_TASK_HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
-from receiver.flows.end import without_end
+from receiver.flows.outcome import strip_outcome
 from receiver.outbox.request import task_in
 from receiver.records.outbox import progress
 
@@ -130,7 +130,7 @@ def read(api: Api, result_id: str) -> TaskResult:
     call = msgspec.json.decode(plain_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)
     result = ready(api, key, call)
     if (event := found.event) is not None:
-        return finished(api, result, _ended(without_end(event)))
+        return finished(api, result, _ended(strip_outcome(event)))
     if found.set_aside:
         error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
         return replace(result, status=api.base.TaskResultStatus.FAILED, errors=[api.base.TaskError(**error)])

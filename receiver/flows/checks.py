@@ -24,7 +24,7 @@ from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
 from receiver.records.access import Rows
 from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
+from receiver.records.joins.states import MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState, after_join_id
 from receiver.records.outbox import blocked, successors, transitions
 from receiver.records.outbox.progress import Progress
 from receiver.records.outbox.states import NO_QUEUE
@@ -43,7 +43,7 @@ _KEY_BYTES: Final = 35
 """What a usual key adds to a new row."""
 
 
-class Checks:
+class JoinChecker:
     """Checks the rows of a queue, by the views that have the receiver's `names`. Any number can share a table.
 
     `compare` is called after a release, for a task that was set aside; see `joins.count`.
@@ -82,7 +82,7 @@ class Checks:
 
     async def _check_all(self, rows: Sequence[blocked.Due]) -> None:
         """Raise the first error, but only after all other rows have had their turn."""
-        sizes = {join.id: join.size for join in await lookups.read(self._rows, [row.join_id for row in rows])}
+        sizes = {join.id: join.size for join in await lookups.fetch_by_ids(self._rows, [row.join_id for row in rows])}
         groups = deque(_in_groups(rows, sizes))
         has_released, failure = False, None
         while groups:
@@ -109,15 +109,19 @@ class Checks:
             (lookups.BY_ID, {"ids": list(by_id)}),
         )
         reports = news_in(members.rows)
-        cancelled = {id_of_after(key, queue_id) for (key,) in revoked.rows}
-        ready = [join.id for join in map(Join._make, stored.rows) if join.state == State.READY]
+        cancelled = {after_join_id(key, queue_id) for (key,) in revoked.rows}
+        ready = [join.id for join in map(Join._make, stored.rows) if join.state == JoinState.READY]
         locked = await changes.lock(tx, cancelled.union(reports, ready))
         for join in locked:
             # A worker finds the revocation and does not call the task, which so gets its result like any other.
-            if join.id in cancelled and join.state in OPEN and await joins.release(tx, join, may_be_replay=False):
+            if (
+                join.id in cancelled
+                and join.state in OPEN_JOIN_STATES
+                and await joins.release(tx, join, may_be_replay=False)
+            ):
                 await changes.close(tx, join)
         counting = [one for one in locked if one.id not in cancelled]
-        released = await joins.count(tx, counting, reports, may_be_replay=True)
+        released = await joins.count_members(tx, counting, reports, may_be_replay=True)
         if released or cancelled:
             tx.when_over(lambda _: note_write())
         return bool(released)
@@ -158,10 +162,10 @@ async def _begin(tx: Transaction, join: Join, row: blocked.Due) -> None:
         await tx.execute(transitions.REFUSE_BLOCKED, {**this, "reason": DAMAGED.reason})
         wanted = None
     if wanted is None:
-        if join.state == State.UNKNOWN:
+        if join.state == JoinState.UNKNOWN:
             await changes.close(tx, join)
         return
-    run = join.run + (join.state != State.UNKNOWN)  # a key can be used again after a discard
+    run = join.run + (join.state != JoinState.UNKNOWN)  # a key can be used again after a discard
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
     keys = sorted(set(wanted.keys))
     await tx.together(
@@ -173,7 +177,7 @@ async def _begin(tx: Transaction, join: Join, row: blocked.Due) -> None:
         await tx.execute(changes.SAVE_MEMBERS.of([member | {"member_id": key} for key in some]))
 
 
-def news_in(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.Report]]:
+def news_in(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUpdate]]:
     """Return the reports of the members whose rows in the outbox and the views say more than their joins know. No I/O.
 
     A view only gives a member its first end, or its success. The join may know of a person's retry that has failed.
@@ -181,12 +185,12 @@ def news_in(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.Report]]
     found: dict[tuple[str, str, str], set[str]] = defaultdict(set)
     for join_id, member, known, *about in rows:
         found[join_id, member, known].add(_state_of(*about))
-    news: dict[str, dict[str, joins.Report]] = defaultdict(dict)
+    news: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for (join_id, member, known), states in found.items():
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
         is_from_result = known not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
         if state != known and (state == SUCCEEDED or not is_from_result):
-            news[join_id][member] = joins.Report(state)
+            news[join_id][member] = joins.MemberUpdate(state)
     return news
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from receiver.outbox.keys import derived_key
-from receiver.records.joins.states import FAILED, MISSING, OPEN, PENDING, SUCCEEDED, Join, State
+from receiver.records.joins.states import FAILED, MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState
 
 
 def failure_key(key: str) -> str:
@@ -23,12 +23,12 @@ def failure_key(key: str) -> str:
     return derived_key(f"failure of {key}")
 
 
-def is_news(old: str | None, new: str) -> bool:
+def should_update_member(old: str | None, new: str) -> bool:
     """Whether a member takes a new state. A success is final, so a member that reports twice counts once."""
     return old not in {SUCCEEDED, new}
 
 
-def counted(join: Join, old: str | None, new: str) -> Join:
+def with_updated_counts(join: Join, old: str | None, new: str) -> Join:
     """Return the join after one member has changed its state. `old` is None for one that was not known."""
     return join._replace(
         succeeded=join.succeeded + (new == SUCCEEDED),
@@ -41,20 +41,20 @@ def _has_failed(state: str | None) -> bool:
     return state not in {None, PENDING, MISSING, SUCCEEDED}
 
 
-def next_state(join: Join, added: Collection[str] = ()) -> State:
+def next_state(join: Join, added: Collection[str] = ()) -> JoinState:
     """Return the state that a join's counts lead to. `added` has the states of the members from `add_to_chord`.
 
     Successes are compared with the size, and failures are not required to be absent. For a chain that fails before it
     reaches a chord, Celery can report a further member that never runs.
     """
-    if join.state not in OPEN or join.key is None:
-        return State(join.state)
-    if join.state == State.READY:
-        return State.RELEASED
-    all_ended = join.has_all_ends and PENDING not in added
+    if join.state not in OPEN_JOIN_STATES or join.key is None:
+        return JoinState(join.state)
+    if join.state == JoinState.READY:
+        return JoinState.RELEASED
+    all_ended = join.have_all_members_ended and PENDING not in added
     if all_ended and (join.any_end or (join.succeeded >= (join.size or 0) and FAILED not in added)):
-        return State.RELEASED
-    if join.is_chord and (all_ended or join.state == State.FAILED):
-        return State.FAILED
+        return JoinState.RELEASED
+    if join.is_chord and (all_ended or join.state == JoinState.FAILED):
+        return JoinState.FAILED
     is_held = join.missing or (not join.any_end and (join.failed or FAILED in added))
-    return State.HELD if is_held else State.WAITING
+    return JoinState.HELD if is_held else JoinState.WAITING

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 import msgspec
 
 from orbit.protocol.errors import InvalidJSON
-from receiver.flows.decision import counted, failure_key, is_news, next_state
+from receiver.flows.decision import failure_key, next_state, should_update_member, with_updated_counts
 from receiver.outbox.request import task_in
 from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import FAILED, OPEN, PENDING, Join, State
+from receiver.records.joins.states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
 from receiver.records.outbox import blocked, transitions
 from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.replayed import is_unchecked
@@ -34,18 +34,20 @@ MEMBERS_AT_ONCE: Final = 1000
 """One statement names at most so many members, so that it ends soon and MySQL still uses its index."""
 
 
-class Report(NamedTuple):
+class MemberUpdate(NamedTuple):
     """A member's state, and its place in a chord."""
 
     state: str
     position: int | None = None
 
 
-Reports: TypeAlias = Mapping[str, Mapping[str, Report]]
+MemberUpdates: TypeAlias = Mapping[str, Mapping[str, MemberUpdate]]
 """Reports by the id of the join, and then by that of the member."""
 
 
-async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, may_be_replay: bool) -> list[Join]:
+async def count_members(
+    tx: Transaction, locked: Iterable[Join], reports: MemberUpdates, *, may_be_replay: bool
+) -> list[Join]:
     """Record the reports about members, decide each locked join, and return those that have released their tasks.
 
     If the members' results `may_be_replay`, a task that a replay has derived is set aside, because it may have run
@@ -53,24 +55,24 @@ async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, ma
     """
     released = []
     for before in locked:
-        if before.state not in OPEN:
+        if before.state not in OPEN_JOIN_STATES:
             continue
         join, reported = before, sorted(reports.get(before.id, {}).items())
         for start in range(0, len(reported), MEMBERS_AT_ONCE):
             join = await _record(tx, join, dict(reported[start : start + MEMBERS_AT_ONCE]))
         join = join._replace(state=next_state(join, await _added_states(tx, join)))
-        if join.state == State.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
-            join = join._replace(state=State.READY)
+        if join.state == JoinState.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
+            join = join._replace(state=JoinState.READY)
         if join != before:
             await changes.save(tx, join)
-        if join.state == State.RELEASED:
+        if join.state == JoinState.RELEASED:
             released.append(join)
-        elif join.state == State.FAILED and before.state != State.FAILED:
+        elif join.state == JoinState.FAILED and before.state != JoinState.FAILED:
             await send_failure(tx, join)
     return released
 
 
-async def _record(tx: Transaction, join: Join, reports: Mapping[str, Report]) -> Join:
+async def _record(tx: Transaction, join: Join, reports: Mapping[str, MemberUpdate]) -> Join:
     """Write the members that have news, and return the join with its new counts."""
     rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(reports), "run": join.run})
     known = {member: (state, added) for member, state, added in rows}
@@ -78,11 +80,11 @@ async def _record(tx: Transaction, join: Join, reports: Mapping[str, Report]) ->
     for member, report in sorted(reports.items()):
         old, added = known.get(member, (None, False))
         # Only a chord learns of its members when they end.
-        if (old is not None or join.is_chord) and is_news(old, report.state):
+        if (old is not None or join.is_chord) and should_update_member(old, report.state):
             changed.append(
                 {"join_id": join.id, "member_id": member, "run": join.run, "added": added} | report._asdict()
             )
-            join = join if added else counted(join, old, report.state)
+            join = join if added else with_updated_counts(join, old, report.state)
     if changed:
         await tx.execute(changes.SAVE_MEMBERS.of(changed))
     return join
@@ -90,7 +92,7 @@ async def _record(tx: Transaction, join: Join, reports: Mapping[str, Report]) ->
 
 async def _added_states(tx: Transaction, join: Join) -> Sequence[str]:
     """Return the state of an added member that keeps a chord from its callback. Only the last members ask for it."""
-    if join.is_chord and join.has_all_ends:
+    if join.is_chord and join.have_all_members_ended:
         for state in (PENDING, FAILED):
             if await tx.fetch(lookups.ANY_ADDED, {"id": join.id, "run": join.run, "state": state}):
                 return [state]

@@ -16,16 +16,16 @@ from receiver.records.access import Rows, if_migrated
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.joins import lookups
 from receiver.records.joins.states import (
-    CHORD,
+    CHORD_PREFIX,
     FAILED,
-    HOLDING,
+    HOLDING_STATES,
     MISSING,
-    OPEN,
+    OPEN_JOIN_STATES,
     PENDING,
     SUCCEEDED,
     Join,
-    State,
-    join_id_of,
+    JoinState,
+    chord_join_id,
 )
 from receiver.records.outbox import blocked
 from receiver.records.outbox.rows import CALL_S, GROUPS, MOST, NAMED
@@ -46,7 +46,7 @@ _NO_RUN: Final = 0
 """Marks a join that is not stored."""
 
 
-class Member(NamedTuple):
+class FlowMember(NamedTuple):
     """A task that a flow waits for. `id` is its key, or in a chord Celery's id.
 
     `task_id` is the id that `orbit task retry` needs, if it is known. A retry is of no use if the task `is_cancelled`,
@@ -70,30 +70,32 @@ class Flow(NamedTuple):
     join: Join
     name: str | None = None
     callback_id: str | None = None
-    held_by: tuple[Member, ...] = ()
-    pending: tuple[Member, ...] = ()
+    held_by: tuple[FlowMember, ...] = ()
+    pending: tuple[FlowMember, ...] = ()
 
     @property
     def chord(self) -> str | None:
         """The id of a chord's group."""
-        return self.join.id.removeprefix(CHORD) if self.join.is_chord else None
+        return self.join.id.removeprefix(CHORD_PREFIX) if self.join.is_chord else None
 
     @property
     def state(self) -> str:
         """The state in the user's words. A chord has failed with its first member, as Celery will be told."""
-        if self.join.state == State.UNKNOWN:
+        if self.join.state == JoinState.UNKNOWN:
             return "lost"
-        return State.FAILED.value if self.join.is_chord and self.join.state == State.HELD else str(self.join.state)
+        return (
+            JoinState.FAILED.value if self.join.is_chord and self.join.state == JoinState.HELD else str(self.join.state)
+        )
 
 
 def _flow_of(row: blocked.Names, join: Join | None) -> Flow:
     """Without a join of its own, nothing is known of the row's members."""
-    if join is None or join.state not in OPEN:
-        join = Join(row.join_id, row.key, row.queue_id, False, _NO_RUN, None, 0, 0, 0, State.WAITING)
+    if join is None or join.state not in OPEN_JOIN_STATES:
+        join = Join(row.join_id, row.key, row.queue_id, False, _NO_RUN, None, 0, 0, 0, JoinState.WAITING)
     return Flow(join, row.callback, row.callback_id) if join.is_chord else Flow(join, row.handler)
 
 
-class Overview(NamedTuple):
+class FlowOverview(NamedTuple):
     """The flows that are not over. Each kind is counted up to MOST, and the newest are first.
 
     `held` are the tasks with `after` that need a person, `failed` the chords with a failed member, and `lost` those
@@ -109,7 +111,7 @@ class Overview(NamedTuple):
     has_tables: bool = True
 
 
-class Flows:
+class FlowReader:
     """The flows, for the commands and pages of one queue's receiver. As `Outbox` does, it reports those of all queues.
 
     The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
@@ -120,34 +122,34 @@ class Flows:
         self._fetch = self._rows.fetch_if_migrated
         self._queue_id = queue_id
 
-    async def overview(self, *, described: int = NAMED) -> Overview | None:
+    async def overview(self, *, described: int = NAMED) -> FlowOverview | None:
         """Return the flows that are not over, or None if there are none. The first few of each kind are described."""
         groups = await self._fetch(GROUPS)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
-        if await if_migrated(self._rows.fetch(lookups.HAS_TABLES)) is None:
+        if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
             return await self._without_tables(queues) if queues else None
         lost = await self.lost()
         if not queues and not lost:
             return None
         stuck = await self._stuck()
-        ((waiting,),) = await self._fetch(lookups.COUNT, state=State.WAITING.value, most=MOST)
+        ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MOST)
         unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=one, most=MOST))[0] for one in queues]
-        return Overview(
+        return FlowOverview(
             waiting=min(waiting + sum(new for new, _ in unchecked), MOST),
-            held=await self.first_described([one for one in stuck if not one.chord], described),
-            failed=await self.first_described([one for one in stuck if one.chord], described),
-            lost=await self.first_described(lost, described),
+            held=await self.describe_first([one for one in stuck if not one.chord], described),
+            failed=await self.describe_first([one for one in stuck if one.chord], described),
+            lost=await self.describe_first(lost, described),
             unchecked_s=float(max([0, *(late_s for _, late_s in unchecked)])),
         )
 
-    async def _without_tables(self, queues: Sequence[str]) -> Overview:
+    async def _without_tables(self, queues: Sequence[str]) -> FlowOverview:
         rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=one, most=MOST))[0] for one in queues]
         waiting, age_s = sum(count for count, _ in rows), max(age_s for _, age_s in rows)
-        return Overview(waiting=min(waiting, MOST), unchecked_s=float(age_s), has_tables=False)
+        return FlowOverview(waiting=min(waiting, MOST), unchecked_s=float(age_s), has_tables=False)
 
     async def lost(self) -> tuple[Flow, ...]:
         """Return this queue's chords whose members have ended, although the chord itself was never written."""
-        found = [Flow(row.join) for row in await lookups.newest(self._rows, State.UNKNOWN, MOST)]
+        found = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MOST)]
         return tuple(one for one in found if one.chord and one.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
@@ -156,10 +158,12 @@ class Flows:
 
     async def _stuck(self) -> list[Flow]:
         """A task whose cancellation is pending needs nobody, because its next check ends it."""
-        rows = await lookups.newest(self._rows, State.HELD, MOST) + await lookups.newest(self._rows, State.FAILED, MOST)
+        rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MOST) + await lookups.fetch_newest(
+            self._rows, JoinState.FAILED, MOST
+        )
         return [Flow(row.join) for row in rows if row.is_blocked and not row.is_cancelled]
 
-    async def first_described(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
+    async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
         """Add their names and holders to the first `count` flows. The others only have their joins."""
         first = [await self._with_holders(flow) for flow in await self._named([flow.join for flow in flows[:count]])]
         return (*first, *flows[count:MOST])
@@ -169,7 +173,9 @@ class Flows:
         rows = (await self._names(keys)).values()
         ids = [row.join_id for row in rows]
         large = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
-        found = await if_migrated(lookups.of_rows(self._rows, ids, large, State.WAITING, State.HELD, State.FAILED))
+        found = await if_migrated(
+            lookups.fetch_by_ids_or_keys(self._rows, ids, large, JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
+        )
         by_row = {(join.key, join.queue_id): join for join in found or ()}
         return [_flow_of(row, by_row.get((row.key, row.queue_id))) for row in rows]
 
@@ -178,9 +184,9 @@ class Flows:
         flows = await self.of_keys([text]) if text.isascii() else []
         ids = spellings_of(text)
         if not flows:
-            join_ids = [join_id_of(stored_id(spelling)) for spelling in ids]
-            chords = await if_migrated(lookups.read(self._rows, join_ids)) or ()
-            flows = await self._named([join for join in chords if join.state in OPEN])
+            join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
+            chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()
+            flows = await self._named([join for join in chords if join.state in OPEN_JOIN_STATES])
         for queue_id in () if flows else (self._queue_id, NO_QUEUE):
             rows = await self._fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
             flows += await self.of_keys([key for (key,) in rows])
@@ -198,7 +204,7 @@ class Flows:
         for (text,) in await self._fetch(blocked.NEW_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
                 keys = after.decode(text).keys
-                pending = tuple(Member(key, PENDING) for key in keys[: lookups.MEMBERS_NAMED])
+                pending = tuple(FlowMember(key, PENDING) for key in keys[: lookups.MEMBERS_NAMED])
                 return flow._replace(join=join._replace(size=len(keys)), pending=pending)
         return flow
 
@@ -207,18 +213,18 @@ class Flows:
 
     async def _with_holders(self, flow: Flow) -> Flow:
         join = flow.join
-        if join.state == State.UNKNOWN:
+        if join.state == JoinState.UNKNOWN:
             return flow._replace(held_by=await self._members(join, [SUCCEEDED, FAILED]))
-        if join.state not in {State.HELD, State.FAILED}:
+        if join.state not in {JoinState.HELD, JoinState.FAILED}:
             return flow
-        members = await self._members(join, [MISSING] if join.any_end else HOLDING)
+        members = await self._members(join, [MISSING] if join.any_end else HOLDING_STATES)
         if join.is_chord:
             return flow._replace(held_by=await self._failed_steps(members))
         rows = await self._fetch(blocked.TASKS_OF_KEYS, ids=[one.id for one in members], queue_id=join.queue_id)
         tasks = {member: (task_id, bool(is_cancelled)) for member, task_id, is_cancelled in rows}
-        return flow._replace(held_by=tuple(Member(one.id, one.state, *tasks.get(one.id, ())) for one in members))
+        return flow._replace(held_by=tuple(FlowMember(one.id, one.state, *tasks.get(one.id, ())) for one in members))
 
-    async def _failed_steps(self, members: Sequence[Member]) -> tuple[Member, ...]:
+    async def _failed_steps(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
         """Add to a chord's members which of their steps has failed, and in which way."""
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
@@ -230,13 +236,13 @@ class Flows:
         for member, state, step, key, code in rows:
             is_cancelled_callback = key in of_chords and state == REVOKED
             if announced.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
-                found[member] = Member(member, "DISCARDED", step)
+                found[member] = FlowMember(member, "DISCARDED", step)
             elif is_cancelled_callback or (code or announced.get(key)) in {REVOKED, "EXPIRED"}:
-                found[member] = Member(member, "CANCELLED", step, is_cancelled=True)
+                found[member] = FlowMember(member, "CANCELLED", step, is_cancelled=True)
             else:
-                found[member] = Member(member, FAILED, step)
+                found[member] = FlowMember(member, FAILED, step)
         return tuple(found.get(one.id, one) for one in members)
 
-    async def _members(self, join: Join, states: list[str]) -> tuple[Member, ...]:
+    async def _members(self, join: Join, states: list[str]) -> tuple[FlowMember, ...]:
         rows = await self._fetch(lookups.MEMBERS_BY_STATE, id=join.id, run=join.run, states=states)
-        return tuple(Member(*row) for row in rows)
+        return tuple(FlowMember(*row) for row in rows)

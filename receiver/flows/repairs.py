@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
 from receiver.flows import joins
-from receiver.flows.reading import Flows
+from receiver.flows.reading import FlowReader
 from receiver.records.access import if_migrated
 from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import CHORD, Join, State
+from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
 from receiver.records.outbox import blocked, transitions
 from receiver.records.outbox.rows import CALL_S
 from receiver.records.outbox.successors import RESULT_DISCARDED
@@ -40,7 +40,7 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         if is_blocked:
             await tx.execute(transitions.CUT_KEYS, row)  # they still follow the request if no worker has made the join
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
-        if is_blocked or locked.state == State.UNKNOWN:
+        if is_blocked or locked.state == JoinState.UNKNOWN:
             await changes.close(tx, locked)
         return is_blocked
 
@@ -58,13 +58,13 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
         if join.is_chord:  # one that was sent again has another key, and goes on
             locked = [one for one in await changes.lock(tx, [join.id]) if one.key == join.key]
             # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
-            if locked and locked[0].state != State.FAILED:
+            if locked and locked[0].state != JoinState.FAILED:
                 await joins.send_failure(tx, locked[0])
         else:  # a missing one is created, so that no worker makes it meanwhile
             locked = await changes.lock_or_create(tx, [join.id], join.queue_id)
         is_discarded = await discard_row(tx)
         for one in locked:
-            if is_discarded or one.state == State.UNKNOWN:
+            if is_discarded or one.state == JoinState.UNKNOWN:
                 await changes.close(tx, one)
         return is_discarded
 
@@ -78,7 +78,7 @@ async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queu
     await tx.execute(transitions.NOTE_RESULT_DISCARDED, values)
 
 
-async def hurry(tx: Transaction, *, key: str, queue_id: str) -> None:
+async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
     """Have the tasks that wait for a key checked now."""
     if keys := [waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _ROWS_MOST})]:
         await tx.execute(transitions.CHECK_NOW, {"keys": keys, "queue_id": queue_id})
@@ -89,7 +89,7 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
 
     async def work(tx: Transaction) -> None:
         for key in keys:
-            await hurry(tx, key=key, queue_id=queue_id)
+            await make_checks_due(tx, key=key, queue_id=queue_id)
 
     if keys:
         await if_migrated(lane.run(work, budget_s=CALL_S))
@@ -97,12 +97,14 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
 
 async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
     """Close the lost chords that `status` names, and return the ids of their groups."""
-    return await dismiss_chords(lane, [flow.join for flow in await Flows(lane, queue_id).lost()], State.UNKNOWN)
+    return await dismiss_chords(
+        lane, [flow.join for flow in await FlowReader(lane, queue_id).lost()], JoinState.UNKNOWN
+    )
 
 
-async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: State) -> list[str]:
+async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: JoinState) -> list[str]:
     """Close these chords if they still have this state, and return the ids of their groups."""
     if chords:
         values: dict[str, Any] = {"ids": sorted(join.id for join in chords), "state": state.value}
         await lane.run(partial(Transaction.execute, statement=changes.DISMISS, parameters=values), budget_s=CALL_S)
-    return [join.id.removeprefix(CHORD) for join in chords]
+    return [join.id.removeprefix(CHORD_PREFIX) for join in chords]

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.sdk import OrbitClient
-    from receiver.flows.reading import Flows
+    from receiver.flows.reading import FlowReader
     from receiver.records.outbox.rows import Entry
     from receiver.records.queries import Queries, StoredEvent
 
@@ -80,7 +80,7 @@ def told_by(stored: StoredEvent) -> Told:
     return msgspec.structs.replace(told, error_code=told.error_code or continuation_in(result) or "")
 
 
-async def with_progress(flows: Flows, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
+async def with_progress(flows: FlowReader, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
     """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
     found = await flows.of_keys([one.key for one in entries if one.state == RowState.BLOCKED])
     reasons = {

@@ -13,7 +13,7 @@ from receiver.records.outbox.rows import MOST, NAMED
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from receiver.flows.reading import Flow, Member, Overview
+    from receiver.flows.reading import Flow, FlowMember, FlowOverview
 
 HELD: Final = "held"
 """The cause of a task that waits for another one, which has not succeeded."""
@@ -27,7 +27,7 @@ FATES: Final = {
 }
 
 
-def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
+def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
     """Yield a problem for each flow that needs a person. A check that is overdue by `late_s` is one too."""
     if not flows.has_tables:
         yield Problem(
@@ -80,7 +80,7 @@ def _held(flow: Flow) -> Problem:
     )
 
 
-def _repair_of(member: Member) -> tuple[str, str | None]:
+def _repair_of(member: FlowMember) -> tuple[str, str | None]:
     """Return the advice for a member and its command, or None if no command can bring the member back."""
     if member.state == "REFUSED":
         command = f"receiver outbox retry {shell_arguments(member.id)}"
@@ -113,7 +113,7 @@ def _lost(chords: Sequence[Flow]) -> Problem:
     )
 
 
-def failed_chords(flows: Overview) -> list[str]:
+def failed_chords(flows: FlowOverview) -> list[str]:
     """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
     notes = [
         f"The chord {one.chord} has failed, because {held_by(one)}. Its callback {one.name} ({one.callback_id}) runs"

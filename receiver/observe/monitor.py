@@ -16,7 +16,7 @@ from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
-from receiver.flows.reading import Flows, Overview
+from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
 from receiver.observe.beat import BeatRows, is_working
 from receiver.records.outbox.rows import Outbox, Summary
@@ -188,14 +188,14 @@ class Monitor:
         except DatabaseError:
             return None
 
-    async def _summarise(self) -> tuple[Summary, Overview] | None:
+    async def _summarise(self) -> tuple[Summary, FlowOverview] | None:
         queue_id = self._store.scope["queue_id"]
         try:
             summary = await Outbox(self.lanes, queue_id, budget_s=ANSWER_S).summary()
-            flows = await Flows(self.lanes, queue_id, budget_s=ANSWER_S).overview(described=0)
+            flows = await FlowReader(self.lanes, queue_id, budget_s=ANSWER_S).overview(described=0)
         except DatabaseError:
             return None
-        return summary or Summary(), flows or Overview()
+        return summary or Summary(), flows or FlowOverview()
 
     async def _read_lease(self) -> Lease | None:
         try:
@@ -212,7 +212,7 @@ class Monitor:
             "worker",
         )
 
-    def _of_outbox(self, unsent: tuple[Summary, Overview] | None) -> Iterator[Metric]:
+    def _of_outbox(self, unsent: tuple[Summary, FlowOverview] | None) -> Iterator[Metric]:
         yield metrics.counter(
             "receiver_outbox_submitted_total",
             "Outbox tasks that Orbit has accepted from this instance. A resent task counts twice.",

@@ -23,7 +23,7 @@ from receiver.records.quarantine import MOST
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from receiver.flows.reading import Overview
+    from receiver.flows.reading import FlowOverview
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.records.beat.lease import Lease
@@ -82,7 +82,7 @@ def problems(
     paused: bool = False,
     outbox: Summary | None = None,
     lost_tasks: Listed | None = None,
-    flows: Overview | None = None,
+    flows: FlowOverview | None = None,
     beat: Lease | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.

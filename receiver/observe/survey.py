@@ -16,7 +16,7 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from receiver.explanations import explain_error
-from receiver.flows.reading import Flows, Overview
+from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatRows, beat_fields
 from receiver.observe.flows import failed_chords, fields_of
@@ -89,7 +89,7 @@ class Signs(TypedDict):
     mistakes: list[Recorded]
     paused: bool
     outbox: Summary | None
-    flows: Overview | None
+    flows: FlowOverview | None
     beat: Lease | None
 
 
@@ -99,7 +99,7 @@ async def read_signs(lanes: LanePool, settings: ConsumeSettings, budget_s: float
         mistakes=await recorded(lanes, settings),
         paused=bool(await is_paused(lanes, settings.scope)),
         outbox=await Outbox(lanes, settings.credentials.queue_id, budget_s=budget_s).summary(),
-        flows=await Flows(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
+        flows=await FlowReader(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
         beat=await BeatRows(lanes, settings.scope, budget_s=budget_s).lease(),
     )
 

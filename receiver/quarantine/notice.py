@@ -30,8 +30,8 @@ def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str
     from receiver.celery.messages import conversion
 
     if end is None:
-        end = failures.end_of(failures.Discarded(f"the result of task {event.task_id} was discarded"))
-    task = conversion.failure_notice(exactly_once.payload_in(event), event.event_id, end)
+        end = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
+    task = conversion.build_discard_announcement(exactly_once.payload_in(event), event.event_id, end)
     return by_payload(row_of(*task), task.key)
 
 

@@ -48,7 +48,7 @@ def handler_for(app: App) -> OnResult:
             return
         from receiver.celery.messages import conversion
 
-        made = conversion.submission(app.celery, conversion.message_in(payload))
+        made = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
         await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
 
     return resubmit
@@ -88,7 +88,9 @@ def is_ready(app: App, event: Event) -> bool:
     if exactly_once.versions_in(event) in exactly_once.CELERY_BODIES and app.celery is not None:
         from receiver.celery.messages import conversion
 
-        return conversion.is_ordinary(app.celery, conversion.message_in(exactly_once.payload_in(event)))
+        return conversion.calls_ordinary_task(
+            app.celery, conversion.parse_and_decrypt_message(exactly_once.payload_in(event))
+        )
     task = _task_of(app, event)
     return task is not None and task.body is None
 

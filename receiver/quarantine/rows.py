@@ -206,7 +206,7 @@ class Quarantine:
         queue_id = self._scope["queue_id"]
         mark = partial(repairs.note_discarded_result, key=key, task_id=task_id, queue_id=queue_id)
         await if_migrated(self._lane.run(mark, budget_s=CALL_S))
-        await if_migrated(self._lane.run(partial(repairs.hurry, key=key, queue_id=queue_id), budget_s=CALL_S))
+        await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
         """Discard an event, and write its `notice_of` in the same transaction."""

@@ -27,7 +27,7 @@ from receiver.outbox.keys import same_arguments
 from receiver.outbox.request import task_in
 from receiver.records.access import Rows, if_migrated
 from receiver.records.joins import changes
-from receiver.records.joins.states import OPEN, join_id_of
+from receiver.records.joins.states import OPEN_JOIN_STATES, chord_join_id
 from receiver.records.outbox import changed, claims
 from receiver.records.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
 from receiver.records.outbox.rows import Outbox
@@ -144,7 +144,7 @@ def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
 
 async def give_up(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
-    for join in await changes.lock(tx, [join_id_of(one) for one in groups]):
+    for join in await changes.lock(tx, [chord_join_id(one) for one in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
-        if join.state in OPEN and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:
+        if join.state in OPEN_JOIN_STATES and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:
             await changes.close(tx, join)

@@ -28,7 +28,7 @@ from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import get_test_dsn, get_test_dsn_async
 from receiver.django.installed import receiver_name
-from receiver.flows.checks import Checks
+from receiver.flows.checks import JoinChecker
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
@@ -100,9 +100,9 @@ async def run_tasks(
 def _dsn_in_celery(app: App) -> str | None:
     if app.celery is None:
         return None
-    from receiver.celery.database import dsn_in
+    from receiver.celery.database import dsn_from_settings
 
-    return dsn_in(app.celery)
+    return dsn_from_settings(app.celery)
 
 
 async def _is_revoked(app: App, revoked: Revoked, task: SubmitTask, key: str) -> bool:
@@ -144,7 +144,7 @@ def run_tasks_sync(
 async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
     for key, queue_id in await Rows(lane, {}, CALL_S).fetch(sql(WITH_AFTER)):
-        await Checks(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
+        await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await Rows(lane, {}, CALL_S).fetch(sql(WAITING))
     tasks = [(key, queue_id, task_in(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
     tasks.sort(key=lambda one: -one[2].priority)

@@ -182,7 +182,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         result = None
         try:
             with self._in_charge(self._transaction_of(run)) as writer:
-                with self._sending(), writing.keeping() as kept:
+                with self._sending(), writing.capture_writes() as kept:
                     result = send()
                 for row, before in kept:
                     writer.write_task(row, before)

@@ -46,7 +46,9 @@ def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
 
 def require_encryption_key(celery: Any) -> None:
     """Raise InvalidConfiguration if this worker would leave out the runs of encrypted tasks while it is in charge."""
-    if (encrypted.has_tasks(celery) or encrypted.has_entries(celery)) and not configured_keys():
+    if (
+        encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
+    ) and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
 
 
@@ -61,7 +63,7 @@ def refuse_revealing_names(celery: Any) -> None:
         is_text_of_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
         if is_text_of_call and any(arguments):
             option = (entry.get("options") or {}).get(ENCRYPTED)
-            if encrypted.is_needed(celery, task, option, arguments.copy):
+            if encrypted.needs_encryption(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
                     f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"
                     " call add_periodic_task with name="

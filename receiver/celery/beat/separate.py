@@ -19,7 +19,7 @@ from celery.beat import Scheduler
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import unless_blank
-from receiver.celery.sending import alone
+from receiver.celery.sending import own_connection
 from receiver.django.installed import receiver_name
 from receiver.records.beat import entries
 from receiver.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
@@ -66,14 +66,15 @@ def _entry_being_sent() -> Any:
 def _read_workers() -> dict[tuple[str, str], str]:
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
-        parse_lease(*row) for row in alone.fetch(READ_LEASES_OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME})
+        parse_lease(*row)
+        for row in own_connection.fetch(READ_LEASES_OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME})
     )
     workers = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
     if not workers:
         return {}
-    reader: Any = SimpleNamespace(execute=alone.fetch)
+    reader: Any = SimpleNamespace(execute=own_connection.fetch)
     return {
         (row.entry_id, row.task): workers
-        for (queue_id,) in alone.fetch(RECEIVED_QUEUES.sql().decode(), {})
+        for (queue_id,) in own_connection.fetch(RECEIVED_QUEUES.sql().decode(), {})
         for row in entries.read_rows(reader, {"consumer_name": name, "queue_id": queue_id}, remember_s=0).values()
     }

@@ -6,9 +6,9 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from receiver.celery.control.replies import make_reply_message
-from receiver.celery.messages.conversion import received
+from receiver.celery.messages.conversion import to_kombu_message
 from receiver.celery.sending import revoking
-from receiver.celery.sending.refused import check_offered
+from receiver.celery.sending.unsupported import check_command_supported
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -31,10 +31,10 @@ def publish_command(celery: Any, exchange: str, message: Message) -> None:
     A revocation commits with the caller's transaction. Any other command commits at once, because its caller may wait
     for the replies.
     """
-    command = received(message, [message["content-type"]]).payload  # this process has just serialized it
+    command = to_kombu_message(message, [message["content-type"]]).payload  # this process has just serialized it
     method, ticket = command["method"], command.get("ticket")
-    check_offered(method)
-    if method in revoking.METHODS:
+    check_command_supported(method)
+    if method in revoking.COMMANDS:
         revoking.publish(method, command["arguments"])
         _EXPECTED.set(_confirm_revocation(celery, ticket) if ticket else None)
         return

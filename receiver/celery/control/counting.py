@@ -16,9 +16,9 @@ from kombu.exceptions import OperationalError
 from orbit.runtime.settings import SettingsError
 from receiver.app.queues import version_of
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages.conversion import CARRIER, LARGE, PAYLOAD_VERSION
-from receiver.celery.sending.alone import own_connections
-from receiver.celery.sending.refused import NotOffered
+from receiver.celery.messages.conversion import LARGE_HANDLER, OTHER_QUEUE_HANDLER, PAYLOAD_VERSION
+from receiver.celery.sending.own_connection import get_pool
+from receiver.celery.sending.unsupported import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records.outbox.counts import NOT_RELAYED, WITHOUT_RESULT
@@ -55,7 +55,7 @@ def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
     not_relayed = _not_relayed_soon(name, settings.credentials.queue_id)
     due = asyncio.run(_count_in_orbit(settings))
     # A call can name a queue that this worker has never heard of.
-    kinds = {(handler, version_of(name), PAYLOAD_VERSION) for handler in (CARRIER, LARGE)}
+    kinds = {(handler, version_of(name), PAYLOAD_VERSION) for handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER)}
     for one, queue_name in app.queues_by_capability().items():
         if queue_name == name:
             kinds.add((one.handler, one.handler_version, one.payload_version))
@@ -121,4 +121,4 @@ def _count_rows(query: str, name: str, queue_id: str, **more: object) -> int:
 
 
 def _fetch(query: str, **values: object) -> list[tuple[Any, ...]]:
-    return own_connections().fetch(query, values, OperationalError)
+    return get_pool().fetch(query, values, OperationalError)

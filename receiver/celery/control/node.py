@@ -17,9 +17,9 @@ from orbit.sdk.usercode.django import fresh_connections
 from receiver.celery import backend
 from receiver.celery.control import counting, peers
 from receiver.celery.control.replies import make_reply_message, serialize_message
-from receiver.celery.messages.conversion import received
+from receiver.celery.messages.conversion import to_kombu_message
 from receiver.celery.sending import revoking
-from receiver.celery.sending.refused import check_offered
+from receiver.celery.sending.unsupported import check_command_supported
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -57,7 +57,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
 
     def execute(self, text: str) -> Reply | None:
         """Execute a stored command if it is for this worker. This blocks, and raises if the text cannot be read."""
-        message = received(json.loads(text), self.mailbox.accept)
+        message = to_kombu_message(json.loads(text), self.mailbox.accept)
         self._reply = None
         self._celery.clock.forward()
         self.handle_message(message.payload, message)
@@ -71,8 +71,8 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
 
     def handle(self, method: str, arguments: dict[str, Any]) -> object:
         """Return what the command's handler returns. kombu turns an exception into a reply."""
-        check_offered(method)
-        if method in revoking.METHODS:
+        check_command_supported(method)
+        if method in revoking.COMMANDS:
             return nok("a revocation is written by its sender")
         if peers.is_peer_query(method, arguments):
             return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
@@ -113,7 +113,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     def _describe(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:
         accept = self._celery.conf.accept_content
         try:
-            request = Request(received(message, accept), app=self._celery, hostname=self.hostname)
+            request = Request(to_kombu_message(message, accept), app=self._celery, hostname=self.hostname)
         except Exception:  # noqa: BLE001 - the body is stored elsewhere, or its serializer refuses it
             bare = kombu.Message(headers=message["headers"])
             request = Request(bare, app=self._celery, hostname=self.hostname, body=((), {}, None), decoded=True)

@@ -15,20 +15,20 @@ from kombu.exceptions import EncodeError
 
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
-from receiver.celery.exactly_once import answers, quiet
+from receiver.celery.exactly_once import exceptions, success_listeners
 from receiver.celery.messages import values
 from receiver.celery.messages.conversion import (
-    MAPS,
+    MAP_TASKS,
     Message,
-    announcement,
-    body_in,
-    body_mark,
-    for_backend,
+    build_announcement,
+    find_exactly_once_task,
+    hand_back_versions,
+    require_our_backend,
 )
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
-from receiver.celery.sending.collecting import Collector
-from receiver.celery.sending.writing import holding_successors
+from receiver.celery.sending.collecting import OutcomeCollector
+from receiver.celery.sending.writing import defer_successors
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.celery.tracer.run import COMMITTED, TracedRun
 from receiver.handler.guard import NotAllowed
@@ -51,15 +51,19 @@ _IS_ASYNC: Final = (
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result. `needs_value` says whether the backend or a step gets the body's value."""
-    commits_end = collecting.current() is not None
-    is_quiet = (commits_end or not needs_value) and not quiet.has_listeners(task)
-    return exactly_once.hand_back(task_id, body_mark(message, commits_end=commits_end), payload, quiet=is_quiet)
+    commits_end = collecting.current_collector() is not None
+    is_quiet = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
+    return exactly_once.hand_back(
+        task_id, hand_back_versions(message, commits_end=commits_end), payload, quiet=is_quiet
+    )
 
 
-def call(celery: Any, task: Any, message: Message, tx: SyncTransaction, event: Event, *, has_our_backend: bool) -> None:
+def run_body(
+    celery: Any, task: Any, message: Message, tx: SyncTransaction, event: Event, *, has_our_backend: bool
+) -> None:
     """Call the body, and write what follows from it. Raises the `answer_to` its exception."""
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
-    if (called := body_in(celery, message)) is None:
+    if (called := find_exactly_once_task(celery, message)) is None:
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
     more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
     execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.is_quiet(event)
@@ -67,28 +71,30 @@ def call(celery: Any, task: Any, message: Message, tx: SyncTransaction, event: E
     is_meant_to_commit_end = exactly_once.versions_in(event) == exactly_once.CELERY_WITH_END
     try:
         if is_meant_to_commit_end and has_our_backend:
-            collector = Collector(event.task_id, message["headers"]["id"])
+            collector = OutcomeCollector(event.task_id, message["headers"]["id"])
             with run.collecting_body(event.key or event.task_id, collector):
                 end = execute(is_quiet=is_quiet)
             _commit_with_body(tx, event, collector)
             if end:
-                writing.write(for_backend(announcement(message, **end, **{COMMITTED: True}), message["queue"]))
+                writing.write(
+                    require_our_backend(build_announcement(message, **end, **{COMMITTED: True}), message["queue"])
+                )
         elif end := execute(is_quiet=is_quiet and not (is_meant_to_commit_end and run.needs_value)):
-            writing.write(announcement(message, **end))
+            writing.write(build_announcement(message, **end))
     except (EncodeError, InvalidRequest) as error:
         # A value that cannot be announced counts as the body's exception.
-        raise answers.answer_to(error, task, delivered=attempt > 0) from None
+        raise exceptions.translate_exception(error, task, delivered=attempt > 0) from None
 
 
-def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -> None:
-    from receiver.flows.conclusion import add_end  # a process that only defines tasks needs no lane
+def _commit_with_body(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
+    from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks needs no lane
     from receiver.handler.transaction import call_of
 
     end, before = packing.pack_without_limit(collector)
     for writes in before:
         writing.write_row(None, writes)
     if not collector.is_empty:
-        add_end(call_of(tx).dbapi.transaction, event, end)
+        add_outcome(call_of(tx).dbapi.transaction, event, end)
 
 
 class _BodyRun(TracedRun):
@@ -101,23 +107,25 @@ class _BodyRun(TracedRun):
         `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`. While an end is
         collected, the state and the next steps become a part of it.
         """
-        from receiver.celery.exactly_once import pending  # a process that only defines tasks needs no SQLAlchemy
+        from receiver.celery.exactly_once import unflushed  # a process that only defines tasks needs no SQLAlchemy
 
         task = self._task
         self._request_dict["retries"] = (self._request_dict.get("retries") or 0) + max(attempt - 1, 0)
-        function = partial(_map, task, partial(called, **more)) if task.name in MAPS else partial(task, **more)
+        function = partial(_map, task, partial(called, **more)) if task.name in MAP_TASKS else partial(task, **more)
 
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
                 task.before_start(*self._tracer_arguments[:3])
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
-                _refuse_coroutines(value if task.name in MAPS else [value])
-                if quiet.has_listeners(task):  # otherwise Celery would drop the changes too, which the task may mean
+                _refuse_coroutines(value if task.name in MAP_TASKS else [value])
+                if success_listeners.has_listeners(
+                    task
+                ):  # otherwise Celery would drop the changes too, which the task may mean
                     sessions.note_return()
-                if collecting.current() is not None:
+                if collecting.current_collector() is not None:
                     self._continue_with(value)
             except Exception as error:  # noqa: BLE001 - raised below
-                answer = answers.answer_to(error, task, delivered=attempt > 0)
+                answer = exceptions.translate_exception(error, task, delivered=attempt > 0)
                 if isinstance(answer, Retrying):  # for `on_retry` and its signal; a stored state would be rolled back
                     trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
                 raise _Ended(None, answer) from None
@@ -125,7 +133,7 @@ class _BodyRun(TracedRun):
 
         began = time.monotonic()
         # An exception drops the successors, and so the message of a retry.
-        with self._propagating_first_sent(), holding_successors(self._request_dict), pending.watching() as sessions:
+        with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
             try:
                 self._trace(body, eager=True)
             except _Ended as ended:
@@ -134,16 +142,16 @@ class _BodyRun(TracedRun):
                 return None
             if error is not None:
                 raise error
-            sessions.report_unwritten(called, has_hooks=quiet.has_hooks(task))
+            sessions.report_unwritten(called, has_hooks=success_listeners.has_hooks(task))
         if is_quiet:
-            quiet.log_after_commit(self._request, value, time.monotonic() - began)
+            success_listeners.log_after_commit(self._request, value, time.monotonic() - began)
             return None
         return self._end_with(value)
 
-    def collecting_body(self, key: str, collector: Collector) -> AbstractContextManager[object]:
+    def collecting_body(self, key: str, collector: OutcomeCollector) -> AbstractContextManager[object]:
         """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
         stack = ExitStack()
-        stack.enter_context(collecting.into(collector))
+        stack.enter_context(collecting.collect_into(collector))
         stack.enter_context(self._tracking_steps(key, collector.task_id))
         return stack
 
@@ -171,7 +179,7 @@ class _BodyRun(TracedRun):
         following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
         serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
         is_stored = self._stores_result or bool(context.get("chord"))
-        return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
+        return values.success_outcome(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
 
 
 def _refuse_coroutines(returned: Any) -> None:

@@ -22,7 +22,7 @@ from orbit.runtime.exceptions import class_name
 from orbit.sdk.errors import InvalidRequest
 from receiver.app.extension import Ignored
 from receiver.celery.messages import steps
-from receiver.celery.messages.encrypted import entry_name_of
+from receiver.celery.messages.encrypted import schedule_entry_name
 
 if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
@@ -37,7 +37,7 @@ _BY_POSITION: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Param
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
 
 
-def with_inherited(celery: Any, message: Message) -> Message:
+def with_inherited_option(celery: Any, message: Message) -> Message:
     """Give a new message the option of the call that it retries, or of its schedule's entry."""
     if message["properties"].get(OPTION) is not None:
         return message
@@ -49,7 +49,7 @@ def with_inherited(celery: Any, message: Message) -> Message:
 
 def _of_retried_call(headers: Mapping[str, Any]) -> object:
     """Celery only passes on the options that it knows."""
-    running = steps.RUNNING.get()
+    running = steps.CURRENT_TRACKER.get()
     if running is None or any(headers[name] != running.request[name] for name in ("id", "task")):
         return None
     return running.request.get("properties", {}).get(OPTION)
@@ -57,7 +57,7 @@ def _of_retried_call(headers: Mapping[str, Any]) -> object:
 
 def _of_entry(celery: Any, message: Message) -> object:
     """django-celery-beat has no column for the option. An entry that only exists in its table uses a header."""
-    headers, name = message["headers"], entry_name_of(message)
+    headers, name = message["headers"], schedule_entry_name(message)
     if name is None or headers.get("parent_id"):  # a task can copy its headers to the tasks that it sends
         return None
     entry = (celery.conf.beat_schedule or {}).get(name)
@@ -70,13 +70,13 @@ def has_option(task: Any) -> bool:
     return _declared(task) is not None
 
 
-def option_of(task: Any) -> object:
+def effective_option(task: Any) -> object:
     """Return a task's option, or None if it has none or that is always ignored."""
     value = _declared(task)
     return None if value is None or _why_ignored(task, value) else value
 
 
-def warning_about(task: Any) -> Ignored | None:
+def check_option(task: Any) -> Ignored | None:
     """Return what is wrong with a task's option, as far as that can be known without a call."""
     if (value := _declared(task)) is None:
         return None
@@ -154,7 +154,7 @@ def _takes_any_name(signature: inspect.Signature) -> bool:
     return any(parameter.kind is parameter.VAR_KEYWORD for parameter in signature.parameters.values())
 
 
-def of_call(celery: Any, name: str, value: object) -> str | None:
+def key_from_call_option(celery: Any, name: str, value: object) -> str | None:
     """Return the key that a call's option gives to the named task, or None if it is not set or is ignored."""
     if value is not None and getattr(celery.tasks.get(name), "exactly_once", False):
         _warn_once(_beside_exactly_once(name))
@@ -162,11 +162,11 @@ def of_call(celery: Any, name: str, value: object) -> str | None:
     return _for_orbit(name, value)
 
 
-def of_task(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str | None:
+def key_from_task_option(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str | None:
     """Return the key that a task's own option gives to these arguments. Raises InvalidRequest."""
-    if warning := warning_about(task):
+    if warning := check_option(task):
         _warn_once(warning)
-    value = option_of(task)
+    value = effective_option(task)
     if callable(value):
         try:
             value = _call(_with_self(value, task), task, args, kwargs)
@@ -196,21 +196,21 @@ def _call(function: Callable[..., object], task: Any, args: Sequence[object], kw
     return None
 
 
-def of_map(celery: Any, kwargs: Mapping[str, Any], *, unpacks: bool) -> str | None:
+def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, unpacks: bool) -> str | None:
     """Return the key of a map with these arguments. It is one task, so it can hold only one. Raises InvalidRequest."""
     signature = kwargs.get("task", {})
     name = signature.get("task")
-    if (key := of_call(celery, name, signature.get("options", {}).get(OPTION))) is not None:
+    if (key := key_from_call_option(celery, name, signature.get("options", {}).get(OPTION))) is not None:
         return key
     if not has_option(task := celery.tasks.get(name)):
         return None
-    keys = {of_task(task, item if unpacks else (item,), {}) for item in kwargs["it"]} - {None}
+    keys = {key_from_task_option(task, item if unpacks else (item,), {}) for item in kwargs["it"]} - {None}
     if len(keys) > 1:
         raise InvalidRequest(f"task {name}: the items of a map or a chunk differ in their {OPTION}; use a group")
     return next(iter(keys), None)
 
 
-def is_key(value: object) -> TypeGuard[str | int | UUID]:
+def is_valid_key(value: object) -> TypeGuard[str | int | UUID]:
     """Whether a value can be a key. The texts of other types can differ between equal values."""
     return isinstance(value, str | int | UUID) and not isinstance(value, bool)
 
@@ -219,7 +219,7 @@ def _for_orbit(name: str, key: object) -> str | None:
     """Return a key of the named task in Orbit's format. Waiting tasks have it, so it may never change."""
     if key is None:
         return None
-    if not is_key(key):
+    if not is_valid_key(key):
         reason = f"task {name}: its {OPTION} is ignored, because it is not a string, an int or a UUID"
         _warn_once(Ignored(reason, "give one of these, or rename the option"))
         return None

@@ -34,25 +34,25 @@ from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = exactly_once.CELERY
-CARRIER: Final = "celery.other-queue"
+OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The name of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
-ANNOUNCE: Final = "celery.announce"
+ANNOUNCE_HANDLER: Final = "celery.announce"
 """The task that tells Celery of an end which its tracer has not seen."""
-LARGE: Final = "celery.large"
+LARGE_HANDLER: Final = "celery.large"
 """The name of all calls whose message is in `receiver_bodies`."""
-LARGE_ANNOUNCE: Final = "celery.announce-large"
+LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
 """The name of an announcement whose message is there."""
-STORED: Final = "stored"
+REFERENCE_FIELD: Final = "stored"
 """The member by which a payload refers to such a message."""
 
-ANY_WORKER: Final = "end"
-"""The version of `ANNOUNCE` for what a worker of any queue can do, if it has our result backend."""
+ANY_WORKER_VERSION: Final = "end"
+"""The version of `ANNOUNCE_HANDLER` for what a worker of any queue can do, if it has our result backend."""
 
-MAPS: Final = ("celery.map", "celery.starmap")
+MAP_TASKS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
 
-MESSAGE_BYTES: Final = 16 * 1024 * 1024
+MAX_MESSAGE_BYTES: Final = 16 * 1024 * 1024
 _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
 _PAYLOAD_BYTES: Final = Limits().payload_bytes
@@ -71,7 +71,7 @@ class Submission(NamedTuple):
     options: Options
 
 
-def queue_of(celery: Any, name: str) -> str:
+def routed_queue_of(celery: Any, name: str) -> str:
     """Return the queue that a task has by its option or its route. A router function is not asked without a call."""
     routes = [one for one in celery.amqp.routes if isinstance(one, MapRoute)]
     own = getattr(celery.tasks.get(name), "queue", None)
@@ -87,7 +87,7 @@ def is_exactly_once(task: Any) -> bool:
     return bool(getattr(task, "exactly_once", False))
 
 
-def is_once(task: Any) -> bool:
+def is_wrapped_in_once(task: Any) -> bool:
     """Whether the task's function is wholly inside `once`. `autoretry_for` and Sentry wrap that of the instance."""
     return is_wholly_once(getattr(task.__class__, "run", None))
 
@@ -102,54 +102,54 @@ def id_label_of(message: Message) -> str:
     return str(message["headers"]["id"])[:128]
 
 
-def body_in(celery: Any, message: Message) -> Any:
+def find_exactly_once_task(celery: Any, message: Message) -> Any:
     """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
     task = celery.tasks.get(_called(message))
     return task if is_exactly_once(task) else None
 
 
-def is_ordinary(celery: Any, message: Message) -> bool:
+def calls_ordinary_task(celery: Any, message: Message) -> bool:
     """Whether the task that a message calls is known, and is not `exactly_once`."""
-    return _called(message) in celery.tasks and body_in(celery, message) is None
+    return _called(message) in celery.tasks and find_exactly_once_task(celery, message) is None
 
 
 def _called(message: Message) -> str:
     name = message["headers"]["task"]
-    if name in MAPS:
+    if name in MAP_TASKS:
         return str(_own_payload(message)[1].get("task", {}).get("task"))
     return str(name)
 
 
-def stored_in(payload: bytes) -> Message:
+def parse_stored_message(payload: bytes) -> Message:
     """Return the message that is a task's payload. Of an encrypted one, only the outline can be read."""
     message: Message = json.loads(payload)
     return message
 
 
-def message_in(payload: bytes) -> Message:
-    """Like `stored_in`, but decrypt the message. Raises what `decrypt` raises."""
-    return decrypt_message(stored_in(payload), json.loads)
+def parse_and_decrypt_message(payload: bytes) -> Message:
+    """Like `parse_stored_message`, but decrypt the message. Raises what `decrypt` raises."""
+    return decrypt_message(parse_stored_message(payload), json.loads)
 
 
-def submission(celery: Any, message: Message) -> Submission:
+def build_submission(celery: Any, message: Message) -> Submission:
     """Return the task for a message. Raises InvalidRequest, and InvalidConfiguration if it lacks a key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
     carried = partial(_carried, celery, message)
-    if encrypted.is_needed(celery, headers["task"], message["properties"].get(ENCRYPTED), carried):
+    if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), carried):
         message = message | {ENCRYPTED: True}
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    again = is_idempotent(celery.tasks.get(headers["task"])) or is_once(celery.tasks.get(_called(message)))
+    again = is_idempotent(celery.tasks.get(headers["task"])) or is_wrapped_in_once(celery.tasks.get(_called(message)))
     options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
-    has_body = body_in(celery, message) is not None
+    has_body = find_exactly_once_task(celery, message) is not None
     if has_body:
         options |= exactly_once.OPTIONS
-    running = steps.RUNNING.get()
+    running = steps.CURRENT_TRACKER.get()
     if running:
-        message = message | running.inheritance_for(headers)
+        message = message | running.inherited_fields(headers)
     step_key = running.key_of(step_id_of(message), queue) if running else None
     key = step_key or key_for(name_of(headers["task"]))
     try:
@@ -159,10 +159,12 @@ def submission(celery: Any, message: Message) -> Submission:
         # The task before a step has done its work, and must not fail. The step's own worker finds the error again.
         if step_key is None:
             raise
-    shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
+    shared_name = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
-        exactly_once.check_fits(made.handler, body_mark(message, commits_end=_has_backend(celery)), made.payload)
+        exactly_once.check_fits(
+            made.handler, hand_back_versions(message, commits_end=_has_backend(celery)), made.payload
+        )
     return _compressed_if_long(made, message) if step_key else made
 
 
@@ -170,29 +172,29 @@ def _compressed_if_long(step: Submission, message: Message) -> Submission:
     """Each step carries all later ones, and six tables have its payload. So compress it if many steps follow.
 
     Nothing else of the task changes, so a replay recognises it in either form. That is why a large message stays as it
-    is, with the handler `LARGE`. So does an encrypted one, whose length would otherwise tell something of its content.
+    is, with the handler `LARGE_HANDLER`. So does an encrypted one, whose length would otherwise tell something of its content.
     """
     if ENCRYPTED in message or len(step.payload) > _PAYLOAD_BYTES:
         return step
     message = envelope.without_defaults(message)
-    if not envelope.may_have_steps(message) or len(set(steps.ids_in(_own_payload(message)[2]))) < _MANY_STEPS:
+    if not envelope.may_have_steps(message) or len(set(steps.task_ids_in(_own_payload(message)[2]))) < _MANY_STEPS:
         return step
-    return step._replace(payload=min(step.payload, _payload_of(envelope.compressed(message)), key=len))
+    return step._replace(payload=min(step.payload, _payload_of(envelope.with_compression(message)), key=len))
 
 
 def concurrency_key_of(celery: Any, message: Message) -> str | None:
     """Return the key that a message needs. The option of the call overrides that of the task. Raises InvalidRequest."""
     name, of_call = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
-    if of_call is not None and (key := concurrency.of_call(celery, _called(message), of_call)) is not None:
+    if of_call is not None and (key := concurrency.key_from_call_option(celery, _called(message), of_call)) is not None:
         return key
-    if name in MAPS:
-        return concurrency.of_map(celery, _own_payload(message)[1], unpacks=name == "celery.starmap")
+    if name in MAP_TASKS:
+        return concurrency.key_for_map(celery, _own_payload(message)[1], unpacks=name == "celery.starmap")
     if concurrency.has_option(task := celery.tasks.get(name)):
-        return concurrency.of_task(task, *_own_payload(message)[:2])
+        return concurrency.key_from_task_option(task, *_own_payload(message)[:2])
     return None
 
 
-def body_mark(message: Message, *, commits_end: bool) -> str:
+def hand_back_versions(message: Message, *, commits_end: bool) -> str:
     """Return the versions with which a worker hands a message back for its `exactly_once` body."""
     if commits_end:
         return exactly_once.CELERY_WITH_END
@@ -218,51 +220,51 @@ def _check_size(message: Message) -> None:
     if message["properties"]["body_encoding"] == "base64":
         body = body * 3 // 4
     rest = len(json.dumps([message["headers"], message["properties"]]))
-    if body + max(rest - _FREE_HEADER_BYTES, 0) > MESSAGE_BYTES:
+    if body + max(rest - _FREE_HEADER_BYTES, 0) > MAX_MESSAGE_BYTES:
         raise InvalidRequest(
             f"message of {message['headers']['task']}: has {body} bytes in its body and {rest} in its headers and"
-            f" properties, but at most {MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
+            f" properties, but at most {MAX_MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
         )
 
 
 def step_id_of(message: Message) -> str:
     """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
     headers = message["headers"]
-    if headers["task"] == steps.UNLOCK and not headers.get("retries"):
-        return next(steps.ids_in(_own_payload(message)[0]), headers["id"])
+    if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
+        return next(steps.task_ids_in(_own_payload(message)[0]), headers["id"])
     return str(headers["id"])
 
 
-def announcement(message: Message, **end: object) -> Submission:
+def build_announcement(message: Message, **end: object) -> Submission:
     """Return the task that tells Celery how the task of a message has ended."""
-    return _announcement(message, end, key_for(ANNOUNCE))
+    return _announcement(message, end, key_for(ANNOUNCE_HANDLER))
 
 
-def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
+def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
     """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
-    return _announcement(stored_in(payload), end, derived_key(f"discard of {event_id}"))
+    return _announcement(parse_stored_message(payload), end, derived_key(f"discard of {event_id}"))
 
 
 def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
     """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
-    name = LARGE_ANNOUNCE if STORED in message else ANNOUNCE
+    name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
     return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
 
 
 def backend_version_of(queue: str) -> str:
-    """Return the version of `ANNOUNCE` that only those workers of a queue ask for which have our result backend."""
+    """Return the version of `ANNOUNCE_HANDLER` that only those workers of a queue ask for which have our result backend."""
     version = version_of(queue)
-    return ANY_WORKER + (version.removeprefix("queue") if version.startswith("queue") else "-default")
+    return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
 
 
-def for_backend(made: Submission, queue: str) -> Submission:
+def require_our_backend(made: Submission, queue: str) -> Submission:
     """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
     return _with_version(made, backend_version_of(queue))
 
 
-def for_any_worker(about: Message, end: Mapping[str, object], key: str) -> Submission:
+def build_any_worker_announcement(about: Message, end: Mapping[str, object], key: str) -> Submission:
     """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
-    return _with_version(_announcement(about | {"queue": ANY_WORKER}, end, key), ANY_WORKER)
+    return _with_version(_announcement(about | {"queue": ANY_WORKER_VERSION}, end, key), ANY_WORKER_VERSION)
 
 
 def _with_version(made: Submission, version: str) -> Submission:
@@ -270,7 +272,7 @@ def _with_version(made: Submission, version: str) -> Submission:
     return made._replace(options=made.options | {"version": version_with(key_id, version)})
 
 
-def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
+def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
     """Return a message as a consumer gets it. Its `payload` raises an error unless its content type is accepted."""
     properties = message["properties"]
     return Received(
@@ -295,7 +297,7 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
         lasting = _lasting_part(message).encode()
         is_secret = message.get(ENCRYPTED) is True
         labels[DIGEST_LABEL] = argument_digests(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
-    stored = encrypted.stored(message)
+    stored = encrypted.to_stored_form(message)
     version = version_of(message["queue"]) if shared_name else "v1"
     common["version"] = version_with(encrypted.key_id_for(stored), version)
     payload = _payload_of(stored)
@@ -309,20 +311,20 @@ def _payload_of(stored: Message) -> Raw:
 def _lasting_part(message: Message) -> str:
     """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
     end = message.get("end")
-    if message["headers"]["task"] == steps.UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
+    if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
         return ""  # what waits for a chord only has ids, and an error only says that the task is given up
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
-        end = {name: one for name, one in end.items() if name != values.EXACT}
+        end = {name: one for name, one in end.items() if name != values.EXACT_FIELD}
         # A key names the task, whose message a restore may have removed since. An outline has no arguments.
         if "key" in end or find_ciphertext(message):
             return _ADDRESS.sub(">", ascii(end))
-    arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
+    arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _own_payload(message)[:2]
     return _ADDRESS.sub(">", ascii((arguments, end)))
 
 
 def _own_payload(message: Message) -> Any:
     """Return the arguments, keyword arguments and further steps of a message that is trusted, whatever its type."""
-    return received(message, [message["content-type"]]).payload
+    return to_kombu_message(message, [message["content-type"]]).payload
 
 
 def _priority(celery: Any, properties: Mapping[str, Any]) -> int:

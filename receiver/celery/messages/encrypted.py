@@ -26,10 +26,10 @@ from receiver.handler.secrecy import SECRECY, Secrecy, note_decrypted, within
 if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
 
-KEY_ID: Final = "key_id"
+KEY_ID_FIELD: Final = "key_id"
 """The member with which the reference to a large message names the key of that message."""
 
-_READABLE_MEMBERS: Final = ("queue", first_sent.KEY, first_sent.TIME, steps.LINEAGE)
+_READABLE_MEMBERS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
 _READABLE_OF_END: Final = ("state", "code", "chord")
 _READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
 """An application can build the name in `shadow` from the arguments."""
@@ -42,7 +42,7 @@ _RUNS_OF_PROCESS: Final[set[Secrecy]] = set()
 
 
 @contextmanager
-def running(message: Message) -> Iterator[None]:
+def track_run(message: Message) -> Iterator[None]:
     """While an encrypted message runs, encrypt all that it stores and sends."""
     # An `exactly_once` body shares the state of its call, whose hooks run after this block.
     of_call = SECRECY.get() if CURRENT.get() is not None else None
@@ -59,12 +59,12 @@ def running(message: Message) -> Iterator[None]:
 
 
 @contextmanager
-def applying(celery: Any, name: str, of_call: object, carried: object) -> Iterator[None]:
+def track_eager_call(celery: Any, name: str, of_call: object, carried: object) -> Iterator[None]:
     """Like `running`, for an eager call. It is encrypted if its message would be. Raises InvalidConfiguration.
 
     Threads do not inherit that, because in a web process the other threads serve other requests.
     """
-    run = Secrecy(is_needed(celery, name, of_call, lambda: carried))
+    run = Secrecy(needs_encryption(celery, name, of_call, lambda: carried))
     try:
         with within(run):
             yield
@@ -73,7 +73,7 @@ def applying(celery: Any, name: str, of_call: object, carried: object) -> Iterat
             note_decrypted()  # the task that has made this call gets its value or its exception
 
 
-def is_running() -> bool:
+def is_encrypted_run() -> bool:
     """Whether an encrypted task runs here, or a result function or a hook on its behalf.
 
     A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
@@ -85,23 +85,23 @@ def is_running() -> bool:
 
 def is_state_encrypted() -> bool:
     """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
-    return is_running() or (_RUN.get() is None and encrypts_all())
+    return is_encrypted_run() or (_RUN.get() is None and encrypts_all())
 
 
-def as_defined(celery: Any, message: Message) -> Message:
+def mark_if_task_is_encrypted(celery: Any, message: Message) -> Message:
     """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
     name = message["headers"]["task"]
     is_meant = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
     return message | {ENCRYPTED: True} if is_meant and configured_keys() else message
 
 
-def as_scheduled(celery: Any, message: Message) -> Message:
+def mark_if_entry_is_encrypted(celery: Any, message: Message) -> Message:
     """Mark a new message if its entry in `beat_schedule` has the option. django-celery-beat has no column for it."""
-    entry = (celery.conf.beat_schedule or {}).get(entry_name_of(message))
+    entry = (celery.conf.beat_schedule or {}).get(schedule_entry_name(message))
     return message | {ENCRYPTED: True} if _is_encrypted_entry(entry) else message
 
 
-def entry_name_of(message: Message) -> str | None:
+def schedule_entry_name(message: Message) -> str | None:
     """Return the name of the entry for which django-celery-beat has sent a message, or None."""
     name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
     return name if isinstance(name, str) else None
@@ -111,29 +111,29 @@ def _is_encrypted_entry(entry: object) -> bool:
     return isinstance(entry, Mapping) and (entry.get("options") or {}).get(ENCRYPTED) is True
 
 
-def is_needed(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
+def needs_encryption(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
     """Whether a new message for a task is encrypted. `carried` returns its signatures. Raises InvalidConfiguration.
 
     The option of the call overrides that of the task, which overrides the setting for all tasks.
     """
-    if is_running() or _has_option(celery, name, of_call):
+    if is_encrypted_run() or _has_option(celery, name, of_call):
         return True
     return any(_has_option(celery, *call) for call in _calls_in(carried()))
 
 
-def has_tasks(celery: Any) -> bool:
+def has_encrypted_tasks(celery: Any) -> bool:
     """Whether an application defines an encrypted task. Raises InvalidConfiguration."""
     return encrypts_all() or any(option_of(task) is True for task in celery.tasks.values())
 
 
-def has_entries(celery: Any) -> bool:
+def has_encrypted_schedule_entries(celery: Any) -> bool:
     """Whether an entry of `beat_schedule` has the option."""
     return any(map(_is_encrypted_entry, celery.conf.beat_schedule.values()))
 
 
 def is_in_use(celery: Any) -> bool:
     """Whether an application has anything to do with encryption. Raises InvalidConfiguration."""
-    return has_tasks(celery) or bool(configured_keys())
+    return has_encrypted_tasks(celery) or bool(configured_keys())
 
 
 def option_of(task: object) -> object:
@@ -175,7 +175,7 @@ def _calls_in(value: object) -> Iterator[tuple[str, object]]:
         unread.extend(one.values())
 
 
-def stored(message: Message) -> Message:
+def to_stored_form(message: Message) -> Message:
     """Return a message as it is stored. Raises InvalidConfiguration."""
     if message.get(ENCRYPTED) is not True:
         return message
@@ -184,13 +184,13 @@ def stored(message: Message) -> Message:
     outline: Message = {name: message[name] for name in _READABLE_MEMBERS if name in message}
     outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
     if not envelope.may_have_steps(message):
-        outline[envelope.NO_STEPS] = True
+        outline[envelope.NO_STEPS_FIELD] = True
     if "end" in message:
-        outline["end"] = stored_end(message["end"])
+        outline["end"] = encrypt_outcome(message["end"])
     return outline
 
 
-def stored_end(end: Mapping[str, object]) -> dict[str, object]:
+def encrypt_outcome(end: Mapping[str, object]) -> dict[str, object]:
     """Return the `end` of an announcement in its encrypted form. Raises InvalidConfiguration."""
     return {name: end[name] for name in _READABLE_OF_END if name in end} | {ENCRYPTED: _ciphertext_of(end)}
 
@@ -198,7 +198,7 @@ def stored_end(end: Mapping[str, object]) -> dict[str, object]:
 def key_id_for(stored_message: Message) -> str | None:
     """Return the id of the key that a worker needs for a stored message, or None if it is plain."""
     ciphertext = find_ciphertext(stored_message) or find_ciphertext(stored_message.get("end"))
-    return stored_message.get(KEY_ID) if ciphertext is None else key_id_of(ciphertext)
+    return stored_message.get(KEY_ID_FIELD) if ciphertext is None else key_id_of(ciphertext)
 
 
 def _ciphertext_of(part: Mapping[str, object]) -> str:

@@ -41,7 +41,7 @@ DESCRIBING_HEADERS: Final = (
     "ignore_result",
 )
 """What pages and workers read of a message that is stored elsewhere, or is encrypted."""
-NO_STEPS: Final = "no_steps"
+NO_STEPS_FIELD: Final = "no_steps"
 """The member by which an encrypted message says that nothing follows it."""
 
 # A body is the list of the arguments, the keyword arguments and the further steps. These are two ways for it to end.
@@ -64,7 +64,7 @@ def with_defaults(message: Message) -> Message:
     return _replace_steps(message, _EMPTY_STEPS, _NULL_STEPS) | {"headers": _DEFAULT_HEADERS | message["headers"]}
 
 
-def compressed(message: Message) -> Message:
+def with_compression(message: Message) -> Message:
     """Return a message as Celery sends it with `compression="zlib"`, which the workers of every release can read."""
     is_binary = message["properties"]["body_encoding"] == "base64"
     # The decoder of another text format would get bytes instead of its text.
@@ -80,7 +80,7 @@ def compressed(message: Message) -> Message:
 
 def may_have_steps(message: Message) -> bool:
     """Whether a chain, a link or a chord can follow a stored message. Only one in JSON can tell that none does."""
-    return not (NO_STEPS in message or str(message.get("body")).endswith(_EMPTY_STEPS))
+    return not (NO_STEPS_FIELD in message or str(message.get("body")).endswith(_EMPTY_STEPS))
 
 
 def _replace_steps(message: Message, old: str, new: str) -> Message:

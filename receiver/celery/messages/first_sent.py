@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 from receiver.celery.messages import steps
 from receiver.outbox.keys import is_derived
 
-KEY: Final = "first_key"
-TIME: Final = "sent_at"
+KEY_FIELD: Final = "first_key"
+TIME_FIELD: Final = "sent_at"
 
 
 class FirstSent(NamedTuple):
@@ -33,45 +33,45 @@ class FirstSent(NamedTuple):
 
 class _Running(NamedTuple):
     request: Mapping[str, Any]
-    foretold: frozenset[str]
+    step_ids: frozenset[str]
     inherited: Mapping[str, object]
 
 
 _RUNNING: Final[ContextVar[_Running | None]] = ContextVar("receiver_celery_first_sent", default=None)
 
 
-def of(message: Mapping[str, Any], key: str | None) -> FirstSent:
+def from_message(message: Mapping[str, Any], key: str | None) -> FirstSent:
     """Return what is known of a stored message, whose own task has this key."""
     at = None
     with suppress(KeyError, TypeError, ValueError, OverflowError, OSError):  # anybody can submit a payload to Orbit
-        at = datetime.fromtimestamp(int(message[TIME]), UTC).replace(tzinfo=None)
+        at = datetime.fromtimestamp(int(message[TIME_FIELD]), UTC).replace(tzinfo=None)
     return FirstSent(_first_key(message, key), at)
 
 
 @contextmanager
-def passing_on(
-    message: Mapping[str, Any], key: str | None, request: Mapping[str, Any], foretold: frozenset[str]
+def propagate(
+    message: Mapping[str, Any], key: str | None, request: Mapping[str, Any], step_ids: frozenset[str]
 ) -> Iterator[None]:
     """Let the successors and the foretold steps of a running message inherit from it."""
-    members = {KEY: _first_key(message, key), TIME: message.get(TIME)}
+    members = {KEY_FIELD: _first_key(message, key), TIME_FIELD: message.get(TIME_FIELD)}
     inherited = {name: value for name, value in members.items() if value is not None}
-    token = _RUNNING.set(_Running(request, foretold, inherited))
+    token = _RUNNING.set(_Running(request, step_ids, inherited))
     try:
         yield
     finally:
         _RUNNING.reset(token)
 
 
-def members_for(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
+def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
     """Return the members for a message that is being published."""
     running = _RUNNING.get()
-    if running and (step_id in running.foretold or steps.is_successor(headers, running.request)):
+    if running and (step_id in running.step_ids or steps.is_successor(headers, running.request)):
         return running.inherited
-    return {TIME: math.ceil(time.time())}
+    return {TIME_FIELD: math.ceil(time.time())}
 
 
 def _first_key(message: Mapping[str, Any], key: str | None) -> str | None:
-    if KEY in message:
-        return str(message[KEY])
-    may_be_step_of_old_release = TIME not in message and is_derived(key or "")
+    if KEY_FIELD in message:
+        return str(message[KEY_FIELD])
+    may_be_step_of_old_release = TIME_FIELD not in message and is_derived(key or "")
     return None if may_be_step_of_old_release else key

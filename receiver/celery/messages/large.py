@@ -17,7 +17,15 @@ from orbit.protocol.encrypted import version_with
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
 from receiver.celery.messages import encrypted, envelope, first_sent, steps
-from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, STORED, Submission, stored_in
+from receiver.celery.messages.conversion import (
+    ANNOUNCE_HANDLER,
+    LARGE_ANNOUNCE_HANDLER,
+    LARGE_HANDLER,
+    OTHER_QUEUE_HANDLER,
+    REFERENCE_FIELD,
+    Submission,
+    parse_stored_message,
+)
 from receiver.records.bodies.parts import INSERT_PART
 from receiver.records.results.rows import UNUSED_PIECES_S
 
@@ -28,7 +36,7 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
     from receiver.records.outbox.inserts import Write
 
-MISSING: Final = "MESSAGE_MISSING"
+MESSAGE_MISSING: Final = "MESSAGE_MISSING"
 """The code of a task whose rows are gone or damaged."""
 
 _PAYLOAD_BYTES: Final = Limits().payload_bytes
@@ -49,10 +57,10 @@ def digest_of(key: str, text: bytes) -> str:
     return hashlib.sha256(key.encode() + b"\n" + text).hexdigest()
 
 
-def by_reference(task: Submission) -> Submission:
+def to_reference(task: Submission) -> Submission:
     """Return the task that Orbit gets instead of a large one."""
     text = bytes(task.payload)
-    message = stored_in(text)
+    message = parse_stored_message(text)
     headers = message["headers"]
     # An application's own headers can have any size, so a reference has only these.
     kept = {name: headers[name] for name in envelope.DESCRIBING_HEADERS if name in headers}
@@ -60,22 +68,26 @@ def by_reference(task: Submission) -> Submission:
     reference = {
         "headers": kept | shortened,
         "queue": message["queue"],
-        STORED: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
+        REFERENCE_FIELD: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
-    reference |= {name: message[name] for name in (first_sent.KEY, first_sent.TIME, steps.LINEAGE) if name in message}
+    reference |= {
+        name: message[name]
+        for name in (first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
+        if name in message
+    }
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
     if (key_id := encrypted.key_id_for(message)) is not None:
-        reference[encrypted.KEY_ID] = key_id
-    is_shared = task.handler in {ANNOUNCE, CARRIER}
+        reference[encrypted.KEY_ID_FIELD] = key_id
+    is_shared = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
     version = task.options["version"] if is_shared else version_with(key_id, version_of(message["queue"]))
     changed: Options = {"labels": labels, "version": version}
-    handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
+    handler = LARGE_ANNOUNCE_HANDLER if task.handler == ANNOUNCE_HANDLER else LARGE_HANDLER
     return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
 
 
-def inserts_of(task: Submission, queue_id: str) -> list[Write]:
+def insert_statements(task: Submission, queue_id: str) -> list[Write]:
     """Return the statements that store the message of a large task."""
     text = bytes(task.payload)
     common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
@@ -84,22 +96,22 @@ def inserts_of(task: Submission, queue_id: str) -> list[Write]:
     return [(INSERT_PART, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
 
 
-def beforehand(writes: list[Write]) -> list[Write]:
+def with_delayed_pruning(writes: list[Write]) -> list[Write]:
     """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
     return [
         (text, {**values, "ahead_s": UNUSED_PIECES_S} if text is INSERT_PART else values) for text, values in writes
     ]
 
 
-def without_arguments(reference: Mapping[str, Any]) -> Message:
+def placeholder_for_missing(reference: Mapping[str, Any]) -> Message:
     """Return a message by which Celery can still be told of a failure when the stored one is missing. Never run it."""
     end = reference["end"]
     if end["state"] == "SUCCEEDED":  # its value was in the rows
-        end = {"state": "FAILED", "code": MISSING}
-    return without_body(reference) | {"end": end}
+        end = {"state": "FAILED", "code": MESSAGE_MISSING}
+    return placeholder_message(reference) | {"end": end}
 
 
-def without_body(about: Mapping[str, Any]) -> Message:
+def placeholder_message(about: Mapping[str, Any]) -> Message:
     """Return a message that has only these headers and this queue. Never run it."""
     return {
         "headers": about["headers"],

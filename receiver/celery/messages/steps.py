@@ -20,17 +20,17 @@ from typing import Any, Final, NamedTuple
 
 from receiver.outbox.keys import DerivedKey, derived_key, is_derived
 
-UNLOCK: Final = "celery.chord_unlock"
+CHORD_UNLOCK: Final = "celery.chord_unlock"
 """Celery's task that waits for a chord if the backend cannot count. Its second argument is the chord's callback."""
 
-LINEAGE: Final = "lineage"
+LINEAGE_FIELD: Final = "lineage"
 """The member of a stored message that has an inherited lineage."""
 _REPLACED: Final = "replaced"
 """The member of a stored message that has `Lineage.replaced`."""
-REQUEUES: Final = "requeues"
+REQUEUES_FIELD: Final = "requeues"
 """The member of a stored message that counts how often it was rejected and sent again."""
 
-NESTING: Final = "replaced_task_nesting"
+NESTING_HEADER: Final = "replaced_task_nesting"
 _LINKS: Final = ("callbacks", "errbacks")
 _ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
 
@@ -44,30 +44,30 @@ class Lineage(NamedTuple):
 
     key: str
     replaced: Mapping[str, str]
-    for_links: str
+    link_id_seed: str
     """Links without an id get one from this text. Inherited links have theirs, which a new link must not repeat."""
 
-    def as_members(self) -> dict[str, object]:
+    def as_message_fields(self) -> dict[str, object]:
         """Return the members with which a stored message inherits this lineage."""
-        return {LINEAGE: self.key, _REPLACED: self.replaced} if self.replaced else {LINEAGE: self.key}
+        return {LINEAGE_FIELD: self.key, _REPLACED: self.replaced} if self.replaced else {LINEAGE_FIELD: self.key}
 
 
 def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
     """Return the lineage of a stored message, whose own task has this key."""
     # Up to 0.7.0, all tasks of a replacement were stored with a lineage. The one that may inherit it has a derived key.
-    inherited = message.get(LINEAGE, key) if is_derived(key) else key
+    inherited = message.get(LINEAGE_FIELD, key) if is_derived(key) else key
     # A requeued message is a copy of the first, made before its links had ids.
-    return Lineage(inherited, message.get(_REPLACED, {}), for_links=inherited if REQUEUES in message else key)
+    return Lineage(inherited, message.get(_REPLACED, {}), link_id_seed=inherited if REQUEUES_FIELD in message else key)
 
 
 @dataclass(slots=True)
-class Steps:
+class StepTracker:
     """What one run of a task may publish again in another run. `task_id` is Orbit's."""
 
     request: Mapping[str, Any]
     lineage: Lineage
     task_id: str
-    foretold: frozenset[str]
+    step_ids: frozenset[str]
     published: Counter[tuple[str, str]] = field(default_factory=Counter)
 
     def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
@@ -75,7 +75,7 @@ class Steps:
         if step_id == self.request["id"]:
             # Not the lineage, because all retries of a task share that and the id.
             source = f"successor of {self.task_id}"
-        elif step_id in self.foretold:
+        elif step_id in self.step_ids:
             source = f"step of {self.lineage.replaced.get(step_id, self.lineage.key)}"
         else:
             return None
@@ -83,40 +83,42 @@ class Steps:
         # Stored keys depend on this text, so it may never change.
         return derived_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
 
-    def inheritance_for(self, headers: Mapping[str, Any]) -> dict[str, object]:
+    def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
         """Return the members that a new message with these headers inherits from the running task."""
-        own_id, is_replacement = self.request["id"], _has_more(NESTING, headers, self.request)
+        own_id, is_replacement = self.request["id"], _has_more(NESTING_HEADER, headers, self.request)
         if headers["id"] != own_id:
             return {_REPLACED: {own_id: self.lineage.key}} if is_replacement and own_id else {}
         # A task can also send itself again under its own id. That is new work, with steps of its own.
-        return self.lineage.as_members() if is_replacement or _has_more("retries", headers, self.request) else {}
+        return self.lineage.as_message_fields() if is_replacement or _has_more("retries", headers, self.request) else {}
 
 
-RUNNING: Final[ContextVar[Steps | None]] = ContextVar("receiver_celery_steps", default=None)
+CURRENT_TRACKER: Final[ContextVar[StepTracker | None]] = ContextVar("receiver_celery_steps", default=None)
 
 
 @contextmanager
-def following(request: Mapping[str, Any], args: object, *, lineage: Lineage, task_id: str) -> Iterator[None]:
+def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, task_id: str) -> Iterator[None]:
     """Note the steps of a request while its task runs."""
-    token = RUNNING.set(Steps(request, lineage, task_id, foretell(request, args, lineage.for_links)))
+    token = CURRENT_TRACKER.set(
+        StepTracker(request, lineage, task_id, collect_step_ids(request, args, lineage.link_id_seed))
+    )
     try:
         yield
     finally:
-        RUNNING.reset(token)
+        CURRENT_TRACKER.reset(token)
 
 
-def foretell(request: Mapping[str, Any], args: object, lineage: str) -> frozenset[str]:
+def collect_step_ids(request: Mapping[str, Any], args: object, lineage: str) -> frozenset[str]:
     """Return the ids of the steps that can follow a request. Its links get ids here, if they have none."""
     for kind in _LINKS:
         for number, link in enumerate(request.get(kind) or ()):
             _give_ids(link, f"{lineage}/{kind}/{number}")
     foretelling = [request.get(kind) for kind in ("chain", "chord", *_LINKS)]
-    if request["task"] == UNLOCK:
+    if request["task"] == CHORD_UNLOCK:
         foretelling.append(args)
-    return frozenset(ids_in(foretelling))
+    return frozenset(task_ids_in(foretelling))
 
 
-def name_all(celery: Any, request: dict[str, Any], lineage: str) -> None:
+def freeze_nested_links(celery: Any, request: dict[str, Any], lineage: str) -> None:
     """Give ids to the links that `foretell` leaves without, so that all are recognised when the tracer sends them.
 
     They follow from the lineage, because both a person's retry and their decision can lead to a step. This is only for
@@ -130,9 +132,9 @@ def name_all(celery: Any, request: dict[str, Any], lineage: str) -> None:
 
 def _frozen(signature: Any, place: str) -> Any:
     """Let Celery choose the missing ids, and then replace each with one that follows from its place."""
-    given = set(ids_in(signature))
+    given = set(task_ids_in(signature))
     signature.freeze()
-    chosen = [one for one in dict.fromkeys(ids_in(signature)) if one not in given]
+    chosen = [one for one in dict.fromkeys(task_ids_in(signature)) if one not in given]
     names = {one: str(uuid.uuid5(uuid.NAMESPACE_URL, f"{place}/{number}")) for number, one in enumerate(chosen)}
     for options in options_in(signature):
         options.update({name: names[options[name]] for name in _ID_OPTIONS if options.get(name) in names})
@@ -141,20 +143,20 @@ def _frozen(signature: Any, place: str) -> Any:
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
     """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
-    return _has_more(NESTING, headers, request) or bool(headers["id"] == request["id"])
+    return _has_more(NESTING_HEADER, headers, request) or bool(headers["id"] == request["id"])
 
 
 def _has_more(counter: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
     return (headers.get(counter) or 0) > (request.get(counter) or 0)
 
 
-def ids_in(value: object) -> Iterator[str]:
+def task_ids_in(value: object) -> Iterator[str]:
     """Yield the ids of all signatures in a value, each before those that it contains."""
     return (options["task_id"] for options in options_in(value))
 
 
 def options_in(value: object) -> Iterator[dict[str, Any]]:
-    """Like `ids_in`, but yield the options of these signatures."""
+    """Like `task_ids_in`, but yield the options of these signatures."""
     if isinstance(value, dict):
         options = value.get("options")
         if isinstance(options, dict) and isinstance(options.get("task_id"), str):

@@ -21,9 +21,9 @@ from kombu.utils import json
 
 from orbit.runtime.logs import get_logger
 
-Form: TypeAlias = dict[str, Any]
+EncodedValue: TypeAlias = dict[str, Any]
 
-EXACT: Final = "exact"
+EXACT_FIELD: Final = "exact"
 
 _PICKLE: Final = "application/x-python-serialize"
 _TAGGED: Final = "application/x-receiver-tagged-json"
@@ -34,69 +34,71 @@ _COLLECTIONS: Final = {kind.__name__: kind for kind in (list, tuple, set, frozen
 _log: Final = get_logger(__name__)
 
 
-def end_with(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool, is_passed_on: bool) -> Form:
+def success_outcome(
+    value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool, is_passed_on: bool
+) -> EncodedValue:
     """Return the `end` that announces a success. Raises EncodeError if somebody needs a value that has no form.
 
     `of_steps` names the serializers of the task and of the steps that follow it.
     """
-    of_steps = accepted(of_steps, conf.accept_content)
+    of_steps = accepted_serializers(of_steps, conf.accept_content)
     is_needed = is_stored or is_passed_on
     try:
         common = _common_form(value, conf, of_steps if is_needed else (), is_stored=is_stored)
     except EncodeError:
         if is_needed:
             raise
-        common = form_of(None, "json")
+        common = encode(None, "json")
     end = {"state": "SUCCEEDED", **common}
     if common["type"] != _PICKLE and not _is_plain(value):
         for form in _exact_forms(value, conf, of_steps):
             if form != common and _can_replace(form, common, conf, is_stored=is_stored):
-                return end | {EXACT: form}
+                return end | {EXACT_FIELD: form}
     return end
 
 
-def value_in(end: Mapping[str, Any], conf: Any) -> object:
+def decode_return_value(end: Mapping[str, Any], conf: Any) -> object:
     """Return the value of an `end`, from the best form that this worker accepts. Raises kombu's errors."""
-    if EXACT in end:
+    if EXACT_FIELD in end:
         try:
-            return decode(end[EXACT], conf)
+            return decode(end[EXACT_FIELD], conf)
         except (ContentDisallowed, DecodeError):
-            _log.warning("return value not restored", form=end[EXACT]["type"], effect=f"it arrives as {end['type']}")
+            _log.warning(
+                "return value not restored", form=end[EXACT_FIELD]["type"], effect=f"it arrives as {end['type']}"
+            )
     return decode(end, conf)
 
 
-def _common_form(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool) -> Form:
+def _common_form(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool) -> EncodedValue:
     """A value that the backend cannot store fails here, while the body can still be rolled back."""
     try:
-        return form_of(value, conf.result_serializer)
+        return encode(value, conf.result_serializer)
     except EncodeError:
         if is_stored:
             raise
     for name in of_steps:
         with suppress(EncodeError):
-            return form_of(value, name)
-    return form_of(value, "json")
+            return encode(value, name)
+    return encode(value, "json")
 
 
-def _exact_forms(value: object, conf: Any, of_steps: Sequence[str]) -> Iterator[Form]:
+def _exact_forms(value: object, conf: Any, of_steps: Sequence[str]) -> Iterator[EncodedValue]:
     """Yield the forms that the value can have, the most faithful first."""
-    if accepted(["pickle"], conf.accept_content):
+    if accepted_serializers(["pickle"], conf.accept_content):
         with suppress(EncodeError):
-            yield form_of(value, "pickle")
+            yield encode(value, "pickle")
     with suppress(TypeError, ValueError, RecursionError):
         yield _form(_TAGGED, "utf-8", json.dumps(_tagged(value)))
     for name in of_steps:
         with suppress(EncodeError):
-            yield form_of(value, name)
+            yield encode(value, name)
 
 
-def _can_replace(form: Form, common: Form, conf: Any, *, is_stored: bool) -> bool:
+def _can_replace(form: EncodedValue, common: EncodedValue, conf: Any, *, is_stored: bool) -> bool:
     """Whether a form can be read, and leaves the result in the backend as it is."""
     try:
         restored = decode(form, conf)
-        return (
-            not is_stored or form["type"] in {_PICKLE, _TAGGED} or form_of(restored, conf.result_serializer) == common
-        )
+        return not is_stored or form["type"] in {_PICKLE, _TAGGED} or encode(restored, conf.result_serializer) == common
     except (DecodeError, EncodeError):
         return False
 
@@ -107,7 +109,7 @@ def _readable(conf: Any) -> set[str]:
     return readable
 
 
-def accepted(names: Iterable[str], accept: Iterable[str]) -> list[str]:
+def accepted_serializers(names: Iterable[str], accept: Iterable[str]) -> list[str]:
     """Return those of these serializers that a value of `accept_content` allows."""
     types = serialization.prepare_accept_content(accept)
     return [name for name in dict.fromkeys(names) if serialization.registry.name_to_type.get(name) in types]
@@ -119,23 +121,23 @@ def serializer_of(celery: Any, step: Mapping[str, Any]) -> str:
     return str((step.get("options") or {}).get("serializer") or of_task)
 
 
-def form_of_json(text: str) -> Form:
+def from_json_text(text: str) -> EncodedValue:
     """Return the form of a value that a person has given as JSON."""
     return _form("application/json", "utf-8", text)
 
 
-def form_of(value: object, serializer: str) -> Form:
+def encode(value: object, serializer: str) -> EncodedValue:
     """Raises EncodeError."""
     return _form(*serialization.dumps(value, serializer))
 
 
-def _form(content_type: str, encoding: str, data: str | bytes) -> Form:
+def _form(content_type: str, encoding: str, data: str | bytes) -> EncodedValue:
     data = data.encode() if isinstance(data, str) else data
     return {"type": content_type, "encoding": encoding, "value": b64encode(data).decode()}
 
 
 def decode(form: Mapping[str, Any], conf: Any) -> object:
-    """Undo `form_of`. Raises kombu's errors."""
+    """Undo `encode`. Raises kombu's errors."""
     data = b64decode(form["value"])
     if form["type"] == _TAGGED:
         return _untagged(json.loads(data))

@@ -88,7 +88,7 @@ _METHODS: Final[Mapping[str, type[_Call]]] = {
 }
 
 
-def let_wait(backend: Any) -> None:
+def retry_during_outages(backend: Any) -> None:
     """Wrap the methods of a backend, if it is that of django-celery-results. Safe to repeat."""
     module = sys.modules.get("django_celery_results.backends.database")
     if module is not None and isinstance(backend, module.DatabaseBackend) and "store_result" not in vars(backend):

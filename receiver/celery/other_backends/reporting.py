@@ -10,18 +10,18 @@ from receiver.app.exactly_once import hands_back
 from receiver.celery.messages import encrypted
 from receiver.celery.tracer import receipts
 from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
-from receiver.flows.end import End, result_with
+from receiver.flows.outcome import TaskOutcome, build_result
 
 
-def without_end(work: Callable[[], object], context: TaskContext) -> object:
+def run_without_collecting(work: Callable[[], object], context: TaskContext) -> object:
     """Call `work`, and return its value or raise its failure. Both are encrypted if the task is."""
     try:
-        return _encrypting(work, context.task_id) if encrypted.is_running() else work()
+        return _encrypting(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
         # After a crash, Orbit gives all but a success to an operator, although a retry goes on with the work. A
         # receiver of 0.6.0 would refuse this result, but none runs an application that uses `once`.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
-            return result_with(End(), context.task_id, **continuation_fields(stop))
+            return build_result(TaskOutcome(), context.task_id, **continuation_fields(stop))
         raise
 
 

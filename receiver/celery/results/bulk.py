@@ -13,7 +13,7 @@ from typing import Any, Final
 from celery import states
 from celery.result import AsyncResult, ResultSet
 
-from receiver.celery.sending import alone
+from receiver.celery.sending import own_connection
 from receiver.outbox.connections import IS_READ_ONLY
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
@@ -27,7 +27,7 @@ def read_in_batches(query: str, ids: Sequence[str], **more: object) -> Iterable[
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
     for start in range(0, len(ids), _IDS_AT_ONCE):
         values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK_PART, **more}
-        for result_id, content in alone.fetch(query, values):
+        for result_id, content in own_connection.fetch(query, values):
             yield result_id, content.decode()
 
 

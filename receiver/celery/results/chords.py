@@ -21,21 +21,21 @@ from orbit.protocol.encrypted import ENCRYPTED
 from orbit.sdk.runner.handlers import WorkerFailure
 from receiver.celery import failures
 from receiver.celery.messages import encrypted, first_sent, steps, values
-from receiver.celery.messages.conversion import ANNOUNCE, MESSAGE_BYTES, for_any_worker
+from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, MAX_MESSAGE_BYTES, build_any_worker_announcement
 from receiver.celery.results import unlock
 from receiver.celery.results.members import fail_unreached_steps, requests_for_all_tasks, requests_for_last_tasks
-from receiver.celery.sending import alone, writing
+from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.transactional import is_transactional
 from receiver.outbox.keys import key_for
 from receiver.records.joins import chords
-from receiver.records.joins.states import FAILED, SUCCEEDED, join_id_of
+from receiver.records.joins.states import FAILED, SUCCEEDED, chord_join_id
 from receiver.records.outbox.progress import IS_DISCARDED
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message
-    from receiver.celery.sending.collecting import Collector
+    from receiver.celery.sending.collecting import OutcomeCollector
 
 JOINED: Final = "JOINED"
 """The `state` in the `end` of a chord's task."""
@@ -53,32 +53,35 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
     Return the function that writes its size in the same way. Raises what `writing.write` raises.
     """
-    chord, running = stored_id(group_id), steps.RUNNING.get()
-    callback_id = next(steps.ids_in(callback), group_id)
-    step_id = group_id if running and group_id in running.foretold else callback_id
-    headers = {"task": callback.name, "id": step_id, steps.NESTING: callback.options.get(steps.NESTING)}
+    chord, running = stored_id(group_id), steps.CURRENT_TRACKER.get()
+    callback_id = next(steps.task_ids_in(callback), group_id)
+    step_id = group_id if running and group_id in running.step_ids else callback_id
+    headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     joins = is_transactional(celery, callback.name, callback.options.get("transactional"))
-    key = (running.key_of(step_id, ANNOUNCE) if running else None) or key_for(ANNOUNCE)
+    key = (running.key_of(step_id, ANNOUNCE_HANDLER) if running else None) or key_for(ANNOUNCE_HANDLER)
     end = {
         "state": JOINED,
         "chord": chord,
         "key": key,
-        "callback": values.form_of(callback, values.serializer_of(celery, callback)),
+        "callback": values.encode(callback, values.serializer_of(celery, callback)),
         # Celery wraps a generator in a subclass of list, which must not be used up here. As with Redis, the groups
         # among its members then lose their shape.
         "shape": _shape_of(members) if type(members) is list else None,
         "request": unlock.build_request(celery, group_id, callback),
     }
-    about = {"headers": {"task": _first_name(callback), "id": callback_id}, **first_sent.members_for(headers, step_id)}
-    if encrypted.is_needed(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
+    about = {
+        "headers": {"task": _first_name(callback), "id": callback_id},
+        **first_sent.fields_for_new_message(headers, step_id),
+    }
+    if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
         about[ENCRYPTED] = True
-    task = for_any_worker(about, end, key)
-    row, parts = writing.rows_of(task)
-    if (collector := writing.collector_for(headers, joins=joins)) is not None:
+    task = build_any_worker_announcement(about, end, key)
+    row, parts = writing.build_rows(task)
+    if (collector := writing.collector_for(headers, transactional=joins)) is not None:
         collector.add(task, (row, parts), headers, chord=chord)
         return partial(collector.set_size, chord)
-    writing.write_row(chords.blocked(row), [*parts, chords.begin(chord, row)], joins=joins)
-    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], joins=joins)
+    writing.write_row(chords.as_blocked_row(row), [*parts, chords.begin(chord, row)], transactional=joins)
+    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], transactional=joins)
 
 
 def _first_name(callback: Mapping[str, Any]) -> str:
@@ -101,26 +104,26 @@ def _shape_of(members: Sequence[Any]) -> list[Any] | None:
 def add_member(celery: Any, group_id: str, task_id: str) -> None:
     """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
     chord = stored_id(group_id)
-    runs = alone.fetch(chords.RUN, {"join_id": join_id_of(chord)})
+    runs = own_connection.fetch(chords.SELECT_RUN, {"join_id": chord_join_id(chord)})
     added = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
-    writing.write_row(None, [added], joins=is_transactional(celery, ANNOUNCE))
+    writing.write_row(None, [added], transactional=is_transactional(celery, ANNOUNCE_HANDLER))
 
 
-def finish_chord(celery: Any, message: Message, collector: Collector, key: str) -> None:
+def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
     """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
     end = message["end"]
     callback = signature(values.decode(end["callback"], celery.conf), app=celery)
-    request = {"id": None, "task": ANNOUNCE, "chord": callback}
+    request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
     collector.has_ended = True
     with (
-        steps.following(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
-        first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
+        steps.track_steps(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
+        first_sent.propagate(message, None, request, frozenset(steps.task_ids_in(callback))),
     ):
         work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
         unlock.run_as_unlock_task(celery, end["request"], (end["chord"], callback), work)
 
 
-def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
+def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str) -> None:
     members = _members(end["chord"])
     following = [callback, *(callback.options.get("chain") or ())]
     try:
@@ -129,15 +132,17 @@ def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector
             collector.closed.append(end["chord"])
         elif failed := [one for one, state in members if state == FAILED]:
             raise _failure_of(backend, end["chord"], failed)
-        elif alone.fetch(IS_DISCARDED, {"key": end["key"]}):  # otherwise, a repair was quicker than this notice
+        elif own_connection.fetch(
+            IS_DISCARDED, {"key": end["key"]}
+        ):  # otherwise, a repair was quicker than this notice
             _revoke(backend, following)
     except ChordError as error:
         _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
-        collector.never_sent = frozenset(steps.ids_in(callback))
+        collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         fail_unreached_steps(backend.app, following)
         if key == end["key"]:  # no member has failed, so nothing else would tell a person
-            raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
+            raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.failure_details(error)) from error
 
 
 def _revoke(backend: Any, following: Sequence[Any]) -> None:
@@ -152,8 +157,8 @@ def _revoke(backend: Any, following: Sequence[Any]) -> None:
 def _members(chord: str) -> list[tuple[str, str]]:
     """Return the ids and states of the members, in the order of the header."""
     rows: list[tuple[Any, ...]] = []
-    asked = {"join_id": join_id_of(chord), "after": "", "most": _PAGE}
-    while page := alone.fetch(chords.MEMBERS, asked):
+    asked = {"join_id": chord_join_id(chord), "after": "", "most": _PAGE}
+    while page := own_connection.fetch(chords.SELECT_MEMBERS, asked):
         rows += page
         if len(page) < _PAGE:
             break
@@ -201,8 +206,10 @@ def _successes(backend: Any, chord: str, ids: list[str]) -> dict[str, Mapping[st
     for member, meta in _outcomes(backend, chord, ids, succeeded=True):
         metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
         size += len(backend.encode(meta["result"]))
-        if size > MESSAGE_BYTES:
-            raise BackendError(f"the members' values have more than the {MESSAGE_BYTES} bytes that a message can have")
+        if size > MAX_MESSAGE_BYTES:
+            raise BackendError(
+                f"the members' values have more than the {MAX_MESSAGE_BYTES} bytes that a message can have"
+            )
     if lacking := next((one for one in ids if one not in metas), None):
         raise BackendError(f"the value of the member {lacking} is not in receiver_results")
     return metas

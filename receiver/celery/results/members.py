@@ -15,40 +15,42 @@ from celery.app.task import Context
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import large
 from receiver.celery.results import packing
-from receiver.celery.sending import alone, collecting, writing
-from receiver.celery.sending.collecting import Collector
-from receiver.flows.end import Member
+from receiver.celery.sending import collecting, own_connection, writing
+from receiver.celery.sending.collecting import OutcomeCollector
+from receiver.flows.outcome import MemberReport
 from receiver.records.results.rows import stored_id
 
 _MEMBERSHIP: Final = ("chord", "group_id", "group_index")
 
 
 @contextmanager
-def collector_for(celery: Any, request: Any) -> Iterator[Collector]:
+def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     """Yield the collector for a member's report. Raises kombu's OperationalError.
 
     A report that is not part of the running task's outcome commits at once, like the member's state. It travels in a
     task of its own, because only the transaction that stores a result counts members.
     """
-    running = collecting.current()
+    running = collecting.current_collector()
     if running is not None and (running.has_ended or running.secondhand or running.celery_id == request.id):
         yield running
         return
-    collector = Collector(task_id="", celery_id=request.id, secondhand=True)
+    collector = OutcomeCollector(task_id="", celery_id=request.id, secondhand=True)
     yield collector
     if celery in celery_apps():  # with another transport, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
         end, pieces = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
         for writes in pieces:
-            alone.commit(None, large.beforehand(writes))
-        alone.commit(*writing.rows_of(packing.make_carrier_task(end, headers)))
+            own_connection.commit(None, large.with_delayed_pruning(writes))
+        own_connection.commit(*writing.build_rows(packing.make_carrier_task(end, headers)))
 
 
-def report_member(collector: Collector, request: Any, *, succeeded: bool) -> None:
+def report_member(collector: OutcomeCollector, request: Any, *, succeeded: bool) -> None:
     """Add a member's report. A join counts each member once, however often it reports."""
     secondhand = collector.secondhand or request.id != collector.celery_id
     position = getattr(request, "group_index", None)
-    collector.members.append(Member(stored_id(request.group), stored_id(request.id), succeeded, position, secondhand))
+    collector.members.append(
+        MemberReport(stored_id(request.group), stored_id(request.id), succeeded, position, secondhand)
+    )
 
 
 def fail_unreached_steps(celery: Any, signatures: Iterable[Mapping[str, Any]] | None) -> None:

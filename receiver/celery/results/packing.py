@@ -15,15 +15,15 @@ import msgspec
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import KIB, Limits
-from receiver.celery.messages.conversion import for_any_worker
+from receiver.celery.messages.conversion import build_any_worker_announcement
 from receiver.celery.sending import writing
-from receiver.flows.end import Chord, End, Member, State, Step, step_of
+from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, step_from_row
 from receiver.records.joins import chords
 from receiver.records.results import rows as results
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Submission
-    from receiver.celery.sending.collecting import Collector, Rows
+    from receiver.celery.sending.collecting import OutboxRows, OutcomeCollector
     from receiver.records.outbox.inserts import Write
 
 CARRIED: Final = "CARRIED"
@@ -41,7 +41,7 @@ _CARRIER_BYTES: Final = 4 * KIB
 class Packed(NamedTuple):
     """An end, and the statements that must be committed before it. Each list of them is one transaction."""
 
-    end: End
+    end: TaskOutcome
     before: list[list[Write]]
 
 
@@ -50,7 +50,7 @@ def encoded_size(part: object) -> int:
     return len(msgspec.json.encode(part))
 
 
-def pack(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
+def pack(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> Packed:
     """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
     plain_size = sum(len(one.content) for one in collector.states.values())
     plain_size += sum(len(one.task.payload) for one in collector.sent)
@@ -59,7 +59,7 @@ def pack(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
     end, before = _whole(collector, content_bytes=min(_CONTENT_BYTES, room // 8), payload_bytes=_PAYLOAD_BYTES)
     own = results.stored_id(collector.celery_id)
     while encoded_size(end) > room:
-        staying = End(
+        staying = TaskOutcome(
             states=[one for one in end.states if one.id == own],
             members=[one for one in end.members if one.id == own],
             closed=end.closed,
@@ -76,12 +76,12 @@ def pack(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
         ]
         parts = list(_parts(moving, end))
         if has_room_for_chords or not end.chords:
-            carriers = [writing.rows_of(make_carrier_task(part, headers), by_reference=True) for part in parts]
+            carriers = [writing.build_rows(make_carrier_task(part, headers), by_reference=True) for part in parts]
             first = carriers
         else:
             carriers = _one_after_the_other(parts, headers)
             first = carriers[:1]
-        staying.steps = [step_of(row) for row, _ in first]
+        staying.steps = [step_from_row(row) for row, _ in first]
         if encoded_size(staying) >= encoded_size(end):
             break  # a task that carries it is no smaller
         before += [writes for _, writes in carriers]
@@ -89,16 +89,16 @@ def pack(collector: Collector, headers: Mapping[str, Any], room: int) -> Packed:
     return Packed(end, before)
 
 
-def pack_without_limit(collector: Collector) -> Packed:
+def pack_without_limit(collector: OutcomeCollector) -> Packed:
     """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
     return _whole(collector)
 
 
 def _whole(
-    collector: Collector, *, content_bytes: int = results.PIECE_BYTES, payload_bytes: float = math.inf
+    collector: OutcomeCollector, *, content_bytes: int = results.PIECE_BYTES, payload_bytes: float = math.inf
 ) -> Packed:
     """Contents and payloads beyond these sizes are written beforehand."""
-    end = End(members=list(collector.members), closed=list(collector.closed), at=collector.at)
+    end = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
     before: list[list[Write]] = []
     for state in collector.states.values():
         content = state.content
@@ -108,42 +108,47 @@ def _whole(
         end.states.append(msgspec.structs.replace(state, content=content))
     for sent in collector.sent:
         is_too_long = len(sent.task.payload) > payload_bytes
-        row, writes = writing.rows_of(sent.task, by_reference=True) if is_too_long else sent.rows
+        row, writes = writing.build_rows(sent.task, by_reference=True) if is_too_long else sent.rows
         before += [writes] if writes else []
         if sent.chord is None:
-            end.steps.append(step_of(row))
+            end.steps.append(step_from_row(row))
         else:
-            end.chords.append(Chord(sent.chord, step_of(chords.blocked(row)), sent.size))
+            end.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
     return Packed(end, before)
 
 
-def _one_after_the_other(parts: list[End], headers: Mapping[str, Any]) -> list[Rows]:
+def _one_after_the_other(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> list[OutboxRows]:
     """Return the rows of tasks that carry these parts, each of which sends the next."""
-    carriers: list[Rows] = []
+    carriers: list[OutboxRows] = []
     for part in reversed(parts):
-        part.steps += [step_of(row) for row, _ in carriers[:1]]
-        carriers.insert(0, writing.rows_of(make_carrier_task(part, headers), by_reference=True))
+        part.steps += [step_from_row(row) for row, _ in carriers[:1]]
+        carriers.insert(0, writing.build_rows(make_carrier_task(part, headers), by_reference=True))
     return carriers
 
 
-def _parts(moving: list[Any], of: End) -> Iterator[End]:
-    part, size = End(at=of.at), 0
+def _parts(moving: list[Any], of: TaskOutcome) -> Iterator[TaskOutcome]:
+    part, size = TaskOutcome(at=of.at), 0
     for one in moving:
         if size and size + encoded_size(one) > AVAILABLE_BYTES:
             yield part
-            part, size = End(at=of.at), 0
-        lists: dict[type, list[Any]] = {State: part.states, Member: part.members, Chord: part.chords, Step: part.steps}
+            part, size = TaskOutcome(at=of.at), 0
+        lists: dict[type, list[Any]] = {
+            BackendState: part.states,
+            MemberReport: part.members,
+            NewChord: part.chords,
+            OutboxStep: part.steps,
+        }
         lists[type(one)].append(one)
         size += encoded_size(one) + 1
     yield part
 
 
-def make_carrier_task(part: End, headers: Mapping[str, Any]) -> Submission:
+def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submission:
     """Return the task whose result has this end. `headers` are those of the task that has ended."""
     about = {"headers": {name: headers[name] for name in ("task", "id")}}
-    return for_any_worker(about, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id())
+    return build_any_worker_announcement(about, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id())
 
 
-def unpack_carried_part(end: Mapping[str, Any]) -> End:
+def unpack_carried_part(end: Mapping[str, Any]) -> TaskOutcome:
     """Undo `carrier`."""
-    return msgspec.convert(end["part"], End)
+    return msgspec.convert(end["part"], TaskOutcome)

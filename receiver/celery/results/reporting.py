@@ -18,16 +18,16 @@ from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
 from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
 from receiver.encryption.cipher import max_ciphertext_length
-from receiver.flows.end import End, result_with
+from receiver.flows.outcome import TaskOutcome, build_result
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
-    from receiver.celery.sending.collecting import Collector
+    from receiver.celery.sending.collecting import OutcomeCollector
 
 
 def run_and_attach_completion(
     work: Callable[[], object],
-    collector: Collector,
+    collector: OutcomeCollector,
     headers: Mapping[str, Any],
     context: TaskContext,
     *,
@@ -39,19 +39,19 @@ def run_and_attach_completion(
     the end is left out, unless a result function needs it, which `keeps_value` says.
     """
     try:
-        with collecting.into(collector):
+        with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
             # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
             # further attempts, and its retry is one.
-            return result_with(
+            return build_result(
                 _written(collector, headers, packing.AVAILABLE_BYTES), context.task_id, **continuation_fields(stop)
             )
-        if encrypted.is_running() or not collector.is_empty:
+        if encrypted.is_encrypted_run() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise
-    if collector.is_empty and (hands_back(context.task_id, value) or not encrypted.is_running()):
+    if collector.is_empty and (hands_back(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     try:  # inside a list, because it will be one level deeper
         text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
@@ -61,31 +61,31 @@ def run_and_attach_completion(
         text = b""
     if len(text) > packing.AVAILABLE_BYTES // 4 and not keeps_value:
         text = b""
-    if text and encrypted.is_running():
+    if text and encrypted.is_encrypted_run():
         end = _written(collector, headers, packing.AVAILABLE_BYTES - max_ciphertext_length(len(text)))
-        return result_with(end, context.task_id, **members_for(text))
+        return build_result(end, context.task_id, **members_for(text))
     end = _written(collector, headers, packing.AVAILABLE_BYTES - len(text))
-    return result_with(end, context.task_id, **({"value": Raw(text)} if text else {}))
+    return build_result(end, context.task_id, **({"value": Raw(text)} if text else {}))
 
 
 def _add_to_failure(
-    stop: WorkerFailure | WorkerCancelled, collector: Collector, headers: Mapping[str, Any], context: TaskContext
+    stop: WorkerFailure | WorkerCancelled, collector: OutcomeCollector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
     end = _written(collector, headers, packing.AVAILABLE_BYTES)
-    if encrypted.is_running():
+    if encrypted.is_encrypted_run():
         stop.details = members_for_failure(stop.details)
     has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
     if not context.effect_uncertain:
-        stop.details = result_with(end, context.task_id, **stop.details or {})
+        stop.details = build_result(end, context.task_id, **stop.details or {})
     elif not (has_next_attempt or collector.is_empty):
         # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
         states = [msgspec.structs.replace(one, secondhand=True) for one in end.states]
         writing.write(packing.make_carrier_task(msgspec.structs.replace(end, states=states), headers))
 
 
-def _written(collector: Collector, headers: Mapping[str, Any], room: int) -> End:
+def _written(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> TaskOutcome:
     """Return the end, once all that it refers to is committed."""
     end, before = packing.pack(collector, headers, room)
     for writes in before:
-        writing.write_row(None, large.beforehand(writes), joins=False)
+        writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)
     return end

@@ -12,7 +12,7 @@ from typing import Any
 
 from kombu import Producer
 
-from receiver.celery.messages.steps import UNLOCK
+from receiver.celery.messages.steps import CHORD_UNLOCK
 from receiver.celery.tracer.task_proxy import TaskProxy
 
 
@@ -31,11 +31,11 @@ def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
     """Return the request for `trace`, with all that the sender's hooks and signals add to a task."""
     with celery.connection_for_write() as connection:
         recorder = _Recorder(connection)
-        celery.tasks[UNLOCK].apply_async(
+        celery.tasks[CHORD_UNLOCK].apply_async(
             (group_id, callback), producer=recorder, add_to_parent=False, argsrepr=repr((group_id, callback.name))
         )
     # A base class can put off `apply_async` until the COMMIT.
-    return {"id": group_id, "task": UNLOCK, "delivery_info": {}} | recorder.request
+    return {"id": group_id, "task": CHORD_UNLOCK, "delivery_info": {}} | recorder.request
 
 
 def run_as_unlock_task(
@@ -44,21 +44,21 @@ def run_as_unlock_task(
     """Call `work` between the signals and hooks of that task. Raises what they raise."""
     from celery.app.trace import build_tracer  # a sender needs no tracer
 
-    task = celery.tasks[UNLOCK]
+    task = celery.tasks[CHORD_UNLOCK]
 
     def body(*_: object) -> None:
         task.before_start(request["id"], args, {})
         work()
 
     # An eager tracer stores no state.
-    tracer = build_tracer(UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
+    tracer = build_tracer(CHORD_UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
     tracer(request["id"], args, {}, {**request, "is_eager": False, "ignore_result": True})
 
 
 @contextmanager
 def using_parent(celery: Any, task_id: str | None, root_id: str | None) -> Iterator[None]:
     """Inside of `trace`, make another task the parent of all that the block sends, whatever kind of canvas it is."""
-    task = celery.tasks[UNLOCK]
+    task = celery.tasks[CHORD_UNLOCK]
     task.push_request(**vars(task.request) | {"id": task_id, "root_id": root_id})
     try:
         yield

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery.sending import alone
+from receiver.celery.sending import own_connection
 from receiver.records.results.awaited import write_awaited
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class WaitHint:
         if self._is_announced or len(result_ids) > _IDS_MOST or time.monotonic() < WaitHint._paused_until:
             return
         self._is_announced = True
-        connections = alone.own_connections()
+        connections = own_connection.get_pool()
         try:
             # Like `alone.commit`, but a hint is not worth waiting for the end of an outage.
             Context().run(connections.send, None, OperationalError, [write_awaited(result_ids)])

@@ -26,7 +26,7 @@ from receiver.records.revocations.rows import REVOKED
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.celery.sending.collecting import Collector
+    from receiver.celery.sending.collecting import OutcomeCollector
 
 _NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
 """Stands for Celery's pool when the task's process is already gone."""
@@ -40,11 +40,11 @@ class AnnouncementRun(TracedRun):
         with self._propagating_first_sent():
             self._announce(end, known={states.SUCCESS, states.FAILURE})
 
-    def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: Collector) -> None:
+    def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
         """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
         if end.get(COMMITTED):
             self._request_dict.update(callbacks=None, chain=None, chord=None)
-        steps.name_all(self._task.app, self._request_dict, steps.lineage_of(self._message, key).for_links)
+        steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
         with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(end.get("key")):
             self._announce(end, known={states.SUCCESS})
         if end.get(COMMITTED) and self._stores_result:  # with `ignore_result`, only a hook can have stored a state
@@ -54,14 +54,14 @@ class AnnouncementRun(TracedRun):
         """A failure is not announced if the task has one of the `known` states."""
         task, request = self._task, self._request
         if end["state"] == "SUCCEEDED":
-            self._succeed(values.value_in(end, task.app.conf))
+            self._succeed(values.decode_return_value(end, task.app.conf))
         elif self._stores_result and self._stored_state() in known:
             # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
             # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
-            if collecting.current() is not None and self._request_dict.get("chord"):
+            if collecting.current_collector() is not None and self._request_dict.get("chord"):
                 task.backend.on_chord_part_return(Context(self._request_dict), states.FAILURE, _lost(end))
         elif "error" in end:
-            error = failures.error_in(end, task)
+            error = failures.restore_exception(end, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
                 self._fail(error)
             else:

@@ -10,16 +10,21 @@ from kombu.utils import json
 
 from orbit.sdk.runner.handlers import WorkerFailure
 from receiver.celery.messages import large, values
-from receiver.celery.messages.conversion import PAYLOAD_VERSION, announcement, for_backend, queue_of
+from receiver.celery.messages.conversion import (
+    PAYLOAD_VERSION,
+    build_announcement,
+    require_our_backend,
+    routed_queue_of,
+)
 from receiver.celery.results import chords, packing
 from receiver.celery.results.reporting import run_and_attach_completion
 from receiver.celery.running.announcement import AnnouncementRun
-from receiver.celery.sending import alone, writing
-from receiver.celery.sending.collecting import Collector
-from receiver.flows.end import result_with
+from receiver.celery.sending import own_connection, writing
+from receiver.celery.sending.collecting import OutcomeCollector
+from receiver.flows.outcome import build_result
 from receiver.outbox.request import task_in
-from receiver.records.joins.chords import STATE_AND_KEY
-from receiver.records.joins.states import State, join_id_of
+from receiver.records.joins.chords import SELECT_STATE_AND_KEY
+from receiver.records.joins.states import JoinState, chord_join_id
 from receiver.records.outbox.progress import REQUEST_OF_KEY
 from receiver.records.revocations.rows import REVOKED
 
@@ -37,7 +42,7 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
     """Send the announcement of a result, in the transaction that stores it. `has_backend` is about ours."""
     end: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
-        end |= values.form_of_json(event.result or "null")
+        end |= values.from_json_text(event.result or "null")
     elif event.error_code == REVOKED and event.result:
         end |= json.loads(event.result)  # the signal that has terminated the task
     message = await _message_of(tx, event)
@@ -45,11 +50,14 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
         end |= {"key": event.key, "at": event.occurred_at.isoformat()}
         if message is None and "id" in event.labels:
             # A restore has removed the message. Its chain is lost with it, but its state can still be right.
-            about = {"headers": {"task": task.name, "id": event.labels["id"]}, "queue": queue_of(task.app, task.name)}
-            message = large.without_body(about)
+            about = {
+                "headers": {"task": task.name, "id": event.labels["id"]},
+                "queue": routed_queue_of(task.app, task.name),
+            }
+            message = large.placeholder_message(about)
     if message is not None:
-        made = announcement(message, **end)
-        for statement in writing.statements(for_backend(made, message["queue"]) if has_backend else made):
+        made = build_announcement(message, **end)
+        for statement in writing.build_statements(require_our_backend(made, message["queue"]) if has_backend else made):
             await tx.execute(statement)
 
 
@@ -66,7 +74,7 @@ def run_with_backend(task: Any, message: Message, context: TaskContext) -> objec
     """Run an announcement, and return the result with its end. Raises WorkerFailure."""
     end = message["end"]
     at = datetime.fromisoformat(end["at"]) if "at" in end else None
-    collector = Collector(context.task_id, message["headers"]["id"], secondhand=True, at=at)
+    collector = OutcomeCollector(context.task_id, message["headers"]["id"], secondhand=True, at=at)
 
     def announce() -> None:
         # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
@@ -80,10 +88,10 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     """Run the task of a chord, or one that carries a part of an end. Raises WorkerFailure."""
     end: Mapping[str, Any] = message["end"]
     if end["state"] == packing.CARRIED and "part" in end:
-        return result_with(packing.unpack_carried_part(end), context.task_id)
+        return build_result(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
-        raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
-    collector = Collector(context.task_id, celery_id="", secondhand=True)
+        raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
+    collector = OutcomeCollector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
@@ -98,9 +106,9 @@ def _is_callback_due(chord: str, key: str) -> bool:
     A chord's task is only sent once the join has all members. But a separate Orbit still has it after a restore of the
     application's database, which may know only some of them until a replay has brought the others back.
     """
-    rows = alone.fetch(STATE_AND_KEY, {"join_id": join_id_of(chord)})
-    state, own_key = rows[0] if rows else (State.UNKNOWN, None)
+    rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
+    state, own_key = rows[0] if rows else (JoinState.UNKNOWN, None)
     is_sent_again = own_key not in {key, None}  # the members are then those of the new run
-    if is_sent_again or state not in {State.RELEASED, State.CLOSED}:
+    if is_sent_again or state not in {JoinState.RELEASED, JoinState.CLOSED}:
         raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
-    return bool(state == State.RELEASED)
+    return bool(state == JoinState.RELEASED)

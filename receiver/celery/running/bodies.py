@@ -12,8 +12,8 @@ from msgspec import Raw
 from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from receiver.celery.messages import large
-from receiver.celery.messages.conversion import STORED, announcement, stored_in
-from receiver.celery.sending import alone, outages, writing
+from receiver.celery.messages.conversion import REFERENCE_FIELD, build_announcement, parse_stored_message
+from receiver.celery.sending import outages, own_connection, writing
 from receiver.records.bodies.parts import READ_PARTS
 
 Handler: TypeAlias = Callable[[Raw, TaskContext], object]
@@ -26,13 +26,13 @@ def wrap_task_handler(run: Handler) -> Handler:
     """Return a handler for references, which calls `run` with the whole payload."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
-        reference = stored_in(bytes(payload))
-        text = _read(reference[STORED], context)
+        reference = parse_stored_message(bytes(payload))
+        text = _read(reference[REFERENCE_FIELD], context)
         if text is None:
             # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
-            with outages.in_task(context):
-                writing.write(announcement(reference, state="FAILED", code=large.MISSING))
-            raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
+            with outages.wait_during_task(context):
+                writing.write(build_announcement(reference, state="FAILED", code=large.MESSAGE_MISSING))
+            raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
         return run(Raw(text), context)
 
     return run_large
@@ -42,9 +42,9 @@ def wrap_announcement_handler(announce: Handler) -> Handler:
     """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
-        reference = stored_in(bytes(payload))
-        text = _read(reference[STORED], context)
-        message = large.without_arguments(reference) if text is None else stored_in(text)
+        reference = parse_stored_message(bytes(payload))
+        text = _read(reference[REFERENCE_FIELD], context)
+        message = large.placeholder_for_missing(reference) if text is None else parse_stored_message(text)
         message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
         return announce(Raw(json.dumps(message).encode()), context)
 
@@ -54,8 +54,8 @@ def wrap_announcement_handler(announce: Handler) -> Handler:
 def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
     """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
     try:
-        with outages.in_task(context):
-            rows = alone.fetch(READ_PARTS, {"sha256": stored["sha256"]})
+        with outages.wait_during_task(context):
+            rows = own_connection.fetch(READ_PARTS, {"sha256": stored["sha256"]})
     except OperationalError as error:
         _log.warning("large message not read", key=stored["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run

@@ -16,7 +16,7 @@ from celery.exceptions import Ignore
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.app.exactly_once import takes_tx
 from receiver.celery.messages import encrypted
-from receiver.celery.messages.conversion import MAPS, is_exactly_once
+from receiver.celery.messages.conversion import MAP_TASKS, is_exactly_once
 from receiver.celery.sending import blocks
 from receiver.celery.tracer import aio_pool, awaiting
 from receiver.receipts.held import is_holding
@@ -36,14 +36,14 @@ def eager_call(applied: Any, args: Any, kwargs: Any, options: Mapping[str, objec
     """Surround `apply` of a task, a chain or a chord whose app has our transport. Raises InvalidConfiguration."""
     celery = applied.app
     # A search among the arguments evaluates lazy objects, so it is only made if it can find an encrypted task.
-    carried = [applied, dict(options), (args, kwargs) if encrypted.has_tasks(celery) else None]
-    with encrypted.applying(celery, applied.name, options.get(ENCRYPTED), carried):
+    carried = [applied, dict(options), (args, kwargs) if encrypted.has_encrypted_tasks(celery) else None]
+    with encrypted.track_eager_call(celery, applied.name, options.get(ENCRYPTED), carried):
         if isinstance(applied, Signature):  # each of its tasks comes here too
             yield
             return
         _prepare(celery)
         awaiting.prepare_hooks(applied)  # a test may have mocked them during an earlier call
-        name = celery.signature(kwargs["task"]).task if applied.name in MAPS and kwargs else applied.name
+        name = celery.signature(kwargs["task"]).task if applied.name in MAP_TASKS and kwargs else applied.name
         if celery.conf.task_always_eager:
             _warn_before_commit(name)
         token = awaiting.EAGER_TASK_NAME.set(name)
@@ -55,7 +55,7 @@ def eager_call(applied: Any, args: Any, kwargs: Any, options: Mapping[str, objec
 
 def _warn_before_commit(name: str) -> None:
     """The task cannot be put off until the commit, because `.delay()` returns its outcome."""
-    if (block := blocks.current()) is None:
+    if (block := blocks.current_block()) is None:
         if is_holding():
             _standard_log.warning(_BEFORE_COMMIT, name, "once")
     elif not block.has_warned_of_eager and block.has_transaction():
@@ -84,9 +84,9 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
         )  # as in a worker, a direct call of another task gets no `tx`
         if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
             return function(*args, **kwargs)
-        from receiver.celery.exactly_once import plain  # it needs SQLAlchemy
+        from receiver.celery.exactly_once import eager_transaction  # it needs SQLAlchemy
 
-        with plain.transaction() as tx:
+        with eager_transaction.open_transaction() as tx:
             try:
                 return function(*args, **kwargs, tx=tx)
             except Ignore as error:  # it commits, as in a worker

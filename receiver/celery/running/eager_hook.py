@@ -40,9 +40,9 @@ def _wrap_all() -> None:
 def _wrap(original: Callable[..., object]) -> Callable[..., object]:
     @wraps(original)
     def apply(self: Any, args: Any = None, kwargs: Any = None, *more: object, **options: object) -> object:
-        from receiver.celery.apps import has_transport
+        from receiver.celery.apps import uses_our_transport
 
-        if not has_transport(self.app):
+        if not uses_our_transport(self.app):
             return original(self, args, kwargs, *more, **options)
         from receiver.celery.running import eager
 

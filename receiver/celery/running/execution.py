@@ -18,9 +18,9 @@ from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import DeclaredFailure
 from receiver.celery import failures
 from receiver.celery.messages import first_sent, steps
-from receiver.celery.messages.conversion import body_in, concurrency_key_of, submission
+from receiver.celery.messages.conversion import build_submission, concurrency_key_of, find_exactly_once_task
 from receiver.celery.sending import collecting
-from receiver.celery.sending.writing import holding_successors, rows_of, write
+from receiver.celery.sending.writing import build_rows, defer_successors, write
 from receiver.celery.tracer import errbacks, receipts
 from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, TracedRun, parse_time_limit
 
@@ -39,7 +39,7 @@ class TaskExecution(TracedRun):
         Raises Withdrawn then, and WorkerFailure if the task cannot have its key.
         """
         celery, key = self._task.app, context.key or context.task_id
-        if context.concurrency_key is not None and body_in(celery, self._message) is None:
+        if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:
             if concurrency_key_of(celery, self._message) is None:
@@ -52,7 +52,9 @@ class TaskExecution(TracedRun):
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
         # Without details, its history would say that it has paused for a deploy.
-        raise Withdrawn(REQUEUED, failures.details_of(Reject("it was sent without its concurrency key", requeue=True)))
+        raise Withdrawn(
+            REQUEUED, failures.failure_details(Reject("it was sent without its concurrency key", requeue=True))
+        )
 
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
@@ -71,12 +73,12 @@ class TaskExecution(TracedRun):
             with (
                 following(),
                 self._propagating_first_sent(context.key),
-                holding_successors(self._request_dict) as successors,
+                defer_successors(self._request_dict) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
                 value, info, runtime, text = trace.trace_task(task, request.id, args, kwargs, self._request_dict)
         except GaveWay:
-            if (collector := collecting.current()) is not None:
+            if (collector := collecting.current_collector()) is not None:
                 # A task that has caught the stop may have retried or replaced itself, but it goes on from here.
                 collector.sent, collector.members = [], []
             with following(), self._propagating_first_sent(context.key):
@@ -87,7 +89,7 @@ class TaskExecution(TracedRun):
             with following():  # it calls the errbacks
                 self._time_out()
             exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
-            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.details_of(exceeded)) from None
+            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.failure_details(exceeded)) from None
         if not info:
             request.on_success((False, text, runtime))
             return value
@@ -96,50 +98,54 @@ class TaskExecution(TracedRun):
         if info.state == states.REJECTED and self._requeue:
             with following(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
-            raise Withdrawn(REQUEUED, failures.details_of(info.retval))
+            raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
         # A hook that raises after a failure has changed nothing about the task's work, unless it has sent a retry.
         own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
         if own_error is not None and value.internal and (not self._stores_result or self._has_outcome()):
             raise self._end_after(states.FAILURE, own_error)
-        if info.state == states.FAILURE and value.internal and collecting.after_end() is None:
+        if info.state == states.FAILURE and value.internal and collecting.collector_if_task_ended() is None:
             if successors:  # they go on with the work, so a person's retry would double it
-                raise Withdrawn(RETRIED, failures.details_of(info.retval))
+                raise Withdrawn(RETRIED, failures.failure_details(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
         with following():
             end = self._end_after(info.state, info.retval)
         raise end
 
     def _name_links(self, lineage: steps.Lineage) -> None:
-        if collecting.current() is not None:
-            steps.name_all(self._task.app, self._request_dict, lineage.for_links)
+        if collecting.current_collector() is not None:
+            steps.freeze_nested_links(self._task.app, self._request_dict, lineage.link_id_seed)
 
     def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
         """Return what a task's exception means to Orbit. `state` is that of the tracer."""
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
         if state == states.RETRY:
-            return Withdrawn(RETRIED, failures.details_of(error.exc if isinstance(error.exc, Exception) else error))
+            return Withdrawn(
+                RETRIED, failures.failure_details(error.exc if isinstance(error.exc, Exception) else error)
+            )
         failure = DeclaredFailure(error, retryable=self._requeue)
-        failure.details = failures.details_of(error)
+        failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():
             self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
         return failure
 
     def _has_outcome(self) -> bool:
         """A failure that the task has only stored with `update_state` is none: its chord has not heard of it."""
-        state, collector = self._stored_state(), collecting.current()
+        state, collector = self._stored_state(), collecting.current_collector()
         if state == states.FAILURE and collector is not None:
             return collector.has_failed
         return state in states.READY_STATES
 
     def _send_again(self, lineage: steps.Lineage, *, has_run: bool = True) -> None:
         """Send the message again as a new task, because the attempts of one task would come to an end."""
-        count = self._message.get(steps.REQUEUES, 0) + (1 if has_run else 0)
-        sent = first_sent.members_for(self._message["headers"], self._request.id)
-        again = submission(self._task.app, self._message | {steps.REQUEUES: count, **sent, **lineage.as_members()})
+        count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
+        sent = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
+        again = build_submission(
+            self._task.app, self._message | {steps.REQUEUES_FIELD: count, **sent, **lineage.as_message_fields()}
+        )
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
         again = again._replace(options=again.options | {"not_before": None, "delay_s": pause_s})
-        if (collector := collecting.current()) is None:
+        if (collector := collecting.current_collector()) is None:
             write(again)
         else:
-            collector.add(again, rows_of(again), self._message["headers"])
+            collector.add(again, build_rows(again), self._message["headers"])

@@ -17,19 +17,19 @@ from receiver.celery import backend
 from receiver.celery.exactly_once import body
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import (
-    ANNOUNCE,
-    body_in,
-    message_in,
+    ANNOUNCE_HANDLER,
+    find_exactly_once_task,
+    parse_and_decrypt_message,
 )
 from receiver.celery.other_backends import django_results
-from receiver.celery.other_backends.reporting import without_end
+from receiver.celery.other_backends.reporting import run_without_collecting
 from receiver.celery.results import packing
 from receiver.celery.results.reporting import run_and_attach_completion
 from receiver.celery.running import announcing
 from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.running.execution import TaskExecution
 from receiver.celery.sending import outages, revoking
-from receiver.celery.sending.collecting import Collector
+from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, Damaged, KeyMissing, max_ciphertext_length
 from receiver.handler.origin import ORIGIN, Origin
@@ -68,31 +68,35 @@ class Handlers:
             execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()
             execution.require_concurrency_key(context)
-            if body_in(self._celery, message) is not None:  # only now, because a run checks the content type
+            if (
+                find_exactly_once_task(self._celery, message) is not None
+            ):  # only now, because a run checks the content type
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
             return value if keeps_value else _if_it_fits(task, value)
 
-        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
+        with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if not self.has_our_backend(task):
-                return without_end(work, context)
-            collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
+                return run_without_collecting(work, context)
+            collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return run_and_attach_completion(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
         """Run the `exactly_once` body of a message that `run` has handed back."""
         enter_task(event.task_id, event.handler, event.labels)
-        message = encrypted.as_defined(self._celery, message_in(exactly_once.payload_in(event)))
-        with encrypted.running(message):
+        message = encrypted.mark_if_task_is_encrypted(
+            self._celery, parse_and_decrypt_message(exactly_once.payload_in(event))
+        )
+        with encrypted.track_run(message):
             task = self._task_of(message)
-            body.call(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
+            body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
         """Tell Celery of an end that its tracer has not seen."""
         message = self._message_in(payload)
-        ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
+        ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))  # so that another attempt sends no callback twice
         task = self._task_of(message)
-        with _waiting_for_mysql(task.backend, context), encrypted.running(message):
+        with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if self.has_our_backend(task):
                 return announcing.run_with_backend(task, message, context)
             AnnouncementRun(task, message).announce(message["end"])
@@ -101,13 +105,13 @@ class Handlers:
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
         """Run the task of a chord, or one that carries a part of an end."""
         message = self._message_in(payload)
-        with outages.in_task(context), encrypted.running(message), _needing_keys():
+        with outages.wait_during_task(context), encrypted.track_run(message), _needing_keys():
             return announcing.run_for_any_worker(self._celery, message, context)
 
     def announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
         """Tell the result backend which tasks were revoked."""
         with _waiting_for_mysql(self._celery.backend, context):
-            revoking.tell_backend(self._celery, notice)
+            revoking.store_revoked_states(self._celery, notice)
 
     def has_our_backend(self, task: Any) -> bool:
         """A task can have another result backend than its app."""
@@ -116,7 +120,7 @@ class Handlers:
     def _message_in(self, payload: Raw) -> Message:
         """Raises WorkerFailure."""
         with _needing_keys():
-            return encrypted.as_defined(self._celery, message_in(bytes(payload)))
+            return encrypted.mark_if_task_is_encrypted(self._celery, parse_and_decrypt_message(bytes(payload)))
 
     def _task_of(self, message: Message) -> Any:
         if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
@@ -131,7 +135,9 @@ def _if_it_fits(task: Any, value: object) -> Raw | None:
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
             copy = Raw(text.encode())
             return (
-                None if encrypted.is_running() and max_ciphertext_length(len(copy)) > packing.AVAILABLE_BYTES else copy
+                None
+                if encrypted.is_encrypted_run() and max_ciphertext_length(len(copy)) > packing.AVAILABLE_BYTES
+                else copy
             )
     return None
 
@@ -149,5 +155,5 @@ def _needing_keys() -> Iterator[None]:
 
 
 def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
-    django_results.let_wait(result_backend)
-    return outages.in_task(context)
+    django_results.retry_during_outages(result_backend)
+    return outages.wait_during_task(context)

@@ -58,7 +58,7 @@ class SentTask:
 INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block", default=None)
 
 
-def current() -> Block | None:
+def current_block() -> Block | None:
     """Return the innermost block that has not ended. `once(session=...)` hides the blocks around it."""
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in == get_ident()):

@@ -23,29 +23,29 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from receiver.celery.messages.conversion import Submission
-    from receiver.flows.end import Member, State
+    from receiver.flows.outcome import BackendState, MemberReport
     from receiver.records.outbox.inserts import Write
 
-Rows: TypeAlias = "tuple[dict[str, Any], list[Write]]"
+OutboxRows: TypeAlias = "tuple[dict[str, Any], list[Write]]"
 """A task's row for the outbox, and the statements that store its message if that is large."""
 
 
 @dataclass(slots=True)
-class Sent:
+class CollectedTask:
     """A task that follows. If it is blocked until a chord's members have ended, `chord` is the id of their group.
 
     Its `rows` are made when it is sent, so that the sender gets the error for a task that Orbit would refuse.
     """
 
     task: Submission
-    rows: Rows
+    rows: OutboxRows
     is_successor: bool
     chord: str | None = None
     size: int | None = None
 
 
 @dataclass(slots=True)
-class Collector:
+class OutcomeCollector:
     """The end of one run. `task_id` is Orbit's, and `celery_id` that of the task whose end it is.
 
     An end is `secondhand` if it is only announced, and `at` is then the time of the result that it is about.
@@ -64,11 +64,11 @@ class Collector:
     """The exception with which the task has failed."""
     is_over: bool = False
     """A thread that the task has started can outlive it, and what it sends has nothing to do with the end."""
-    states: dict[str, State] = field(default_factory=dict)
-    members: list[Member] = field(default_factory=list)
-    sent: list[Sent] = field(default_factory=list)
+    states: dict[str, BackendState] = field(default_factory=dict)
+    members: list[MemberReport] = field(default_factory=list)
+    sent: list[CollectedTask] = field(default_factory=list)
     closed: list[str] = field(default_factory=list)
-    never_sent: frozenset[str] = frozenset()
+    unsent_callback_ids: frozenset[str] = frozenset()
     """The ids of a failed chord's callback. Celery revokes those of a group, which would outlast the chord's repair."""
     began: float = field(default_factory=lease_clock.now)
 
@@ -98,11 +98,11 @@ class Collector:
             self.members.clear()
             self.sent = [one for one in self.sent if one.is_successor]
 
-    def add(self, task: Submission, rows: Rows, headers: Mapping[str, Any], *, chord: str | None = None) -> None:
+    def add(self, task: Submission, rows: OutboxRows, headers: Mapping[str, Any], *, chord: str | None = None) -> None:
         """Add the task of a message with these headers."""
-        running = steps.RUNNING.get()
+        running = steps.CURRENT_TRACKER.get()
         is_successor = running is not None and steps.is_successor(headers, running.request)
-        self.sent.append(Sent(task, rows, is_successor, chord))
+        self.sent.append(CollectedTask(task, rows, is_successor, chord))
 
     def set_size(self, chord: str, size: int) -> None:
         """Complete a chord that was added. Its members are added after it, so the search begins at the end."""
@@ -112,11 +112,11 @@ class Collector:
                 return
 
 
-_CURRENT: Final[ContextVar[Collector | None]] = ContextVar("receiver_celery_end", default=None)
+_CURRENT: Final[ContextVar[OutcomeCollector | None]] = ContextVar("receiver_celery_end", default=None)
 
 
 @contextmanager
-def into(collector: Collector) -> Iterator[Collector]:
+def collect_into(collector: OutcomeCollector) -> Iterator[OutcomeCollector]:
     """Collect the end of the task that runs in this block."""
     token = _CURRENT.set(collector)
     try:
@@ -126,19 +126,19 @@ def into(collector: Collector) -> Iterator[Collector]:
         _CURRENT.reset(token)
 
 
-def current() -> Collector | None:
+def current_collector() -> OutcomeCollector | None:
     """Return the collector of the running task, if it has our result backend."""
     collector = _CURRENT.get()
     return None if collector is None or collector.is_over else collector
 
 
-def after_end() -> Collector | None:
+def collector_if_task_ended() -> OutcomeCollector | None:
     """Return the collector of the running task once Celery has begun to mark its end."""
-    collector = current()
+    collector = current_collector()
     return collector if collector is not None and collector.has_ended else None
 
 
-def is_foretold(headers: Mapping[str, Any]) -> bool:
+def is_continuation(headers: Mapping[str, Any]) -> bool:
     """Whether a message is a step, a retry or a replacement of the running task."""
-    running = steps.RUNNING.get()
-    return running is not None and (headers["id"] in running.foretold or steps.is_successor(headers, running.request))
+    running = steps.CURRENT_TRACKER.get()
+    return running is not None and (headers["id"] in running.step_ids or steps.is_successor(headers, running.request))

@@ -203,7 +203,7 @@ def _after_commit(session: Session) -> None:
         state.is_savepoint_ending = True
         return
     state.ended_by = getcurrent()
-    if (block := blocks.current()) is not None:
+    if (block := blocks.current_block()) is not None:
         block.has_committed = True
 
 

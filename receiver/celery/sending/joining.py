@@ -53,7 +53,7 @@ class _Joining:
         self._session = session
 
     def __enter__(self) -> None:
-        self._block = blocks.Block(_finder_for(self._session), blocks.current())
+        self._block = blocks.Block(_finder_for(self._session), blocks.current_block())
         self._token = blocks.INNERMOST.set(self._block)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:

@@ -19,7 +19,7 @@ _OF_TASK: Final = (*_OF_CALL, "exactly_once")
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
 
 
-def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
+def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
     """Check an app's tasks, schedule and settings. `checked` has the names in the environment and Django's settings."""
     for name, task in sorted(celery.tasks.items()):
         attributes = _attributes_of(task)
@@ -30,7 +30,7 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
             yield Ignored(
                 f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
             )
-        if warning := concurrency.warning_about(task):
+        if warning := concurrency.check_option(task):
             yield warning
         elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
             yield Ignored(
@@ -45,14 +45,14 @@ def ignored_in(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
     for name in of_transport:
         if option_like(str(name), (ENCRYPTED, "encrypt_all")):
             yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?")
-    if unread := unread_setting(celery, "broker_transport_options"):
+    if unread := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (meant := setting_like(name)) and meant not in checked:
             yield Ignored(f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings")
 
 
-def unread_setting(celery: Any, name: str) -> Ignored | None:
+def check_prefixed_setting(celery: Any, name: str) -> Ignored | None:
     """Report a setting of the broker that has the prefix CELERY_, which its old name lacks, but no namespace."""
     prefixed = f"CELERY_{name.upper()}"
     if celery.conf.get(prefixed) and not celery.conf.get(name):
@@ -63,7 +63,7 @@ def unread_setting(celery: Any, name: str) -> Ignored | None:
     return None
 
 
-def warn_of_call(name: str, options: Mapping[str, object]) -> None:
+def warn_of_call_options(name: str, options: Mapping[str, object]) -> None:
     """Log each misspelt option of a call, once for each task. No check at the start can see these."""
     for ignored in _misspelt(f"a call of task {name}", options, _OF_CALL):
         _warn_once(ignored)

@@ -30,7 +30,7 @@ _STALLS_AFTER_S: Final = 0.5
 """So much of a first try is ordinary work, and counts. Otherwise, a task that writes in a loop would have no limit."""
 
 
-def in_task(context: TaskContext) -> AbstractContextManager[None]:
+def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
     """Wait until the task must stop. A time limit that ended meanwhile would fail a task whose work is done."""
     from orbit.sdk.runner.processes.limits import time_limits_paused  # a sender needs none of the runner
 
@@ -40,7 +40,7 @@ def in_task(context: TaskContext) -> AbstractContextManager[None]:
     return waiting(Waiter(context.cancelled.wait, around_try))
 
 
-def call(function: Callable[..., T], *arguments: object) -> T:
+def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
     """Call a function that writes a task, or reads one. The task keeps its key, so a repetition cannot double it."""
     # Beat never sends a failed message again, so it waits without end. A signal still stops it.
     with waiting(Waiter(Event().wait)) if is_in_beat() else nullcontext():

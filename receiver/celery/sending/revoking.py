@@ -16,16 +16,16 @@ from msgspec.json import decode, encode
 
 from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
-from receiver.celery.messages.conversion import ANNOUNCE, PAYLOAD_VERSION, Submission
+from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
 from receiver.outbox.request import Options
 from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert_parameters, make_target
 
-METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
+COMMANDS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 
 NOTICE_VERSION: Final = "revocation"
 """This version of `ANNOUNCE` lets a worker of any queue tell the result backend, once the revocation is committed."""
-NOTICE_IDS: Final = "revoked"
+NOTICE_IDS_FIELD: Final = "revoked"
 
 _NOTICE: Final[Options] = exactly_once.OPTIONS | {
     "version": NOTICE_VERSION,
@@ -38,13 +38,13 @@ _TERMINATING: Final[Mapping[TargetKind, TargetKind]] = {"id": "terminate id", "s
 
 
 def publish(method: str, arguments: Mapping[str, Any]) -> None:
-    """Write the revocations of one of `METHODS`. Raises ValueError for an unknown signal, and what `write` raises."""
+    """Write the revocations of one of `COMMANDS`. Raises ValueError for an unknown signal, and what `write` raises."""
     terminates = method == "terminate" or arguments.get("terminate")
     signal_name = _signal_name(arguments.get("signal") or "SIGTERM") if terminates else None
     if method == "revoke_by_stamped_headers":
         targets = _stamps(_as_mapping(arguments["headers"]))
     else:
-        never_sent = collector.never_sent if (collector := collecting.current()) else ()
+        never_sent = collector.unsent_callback_ids if (collector := collecting.current_collector()) else ()
         targets = [
             make_target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent
         ]
@@ -52,13 +52,13 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
     queue_id = writing.configured_queue()
     for start in range(0, len(targets), _TARGETS_IN_NOTICE):
         some = targets[start : start + _TARGETS_IN_NOTICE]
-        payload = json.dumps({NOTICE_IDS: [one.text for one in some if one.kind == "id"]})
-        notice = Submission(ANNOUNCE, Raw(payload.encode()), new_id(), _NOTICE)
+        payload = json.dumps({NOTICE_IDS_FIELD: [one.text for one in some if one.kind == "id"]})
+        notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), new_id(), _NOTICE)
         rows = _with_terminations(some) if terminates else some
         writing.write(notice, before=[(INSERT, insert_parameters(one, queue_id, signal_name)) for one in rows])
 
 
-def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
+def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     """Return all that can revoke the message with these headers."""
     stamps = headers.get("stamps")
     # The worker's parser can keep a number as its text.
@@ -66,13 +66,13 @@ def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     return tuple(_with_terminations([make_target("id", str(headers.get("id"))), *by_stamp]))
 
 
-def tell_backend(celery: Any, notice: Mapping[str, list[str]]) -> None:
+def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
     """Run Celery's own command, whose newer versions store REVOKED at once. Older ones wait until the task is due."""
     from celery.worker import control, state  # a sender needs none of the worker
 
     if isinstance(celery.backend, DisabledBackend):
         return
-    ids = [one for one in notice[NOTICE_IDS] if not celery.AsyncResult(one).ready()]
+    ids = [one for one in notice[NOTICE_IDS_FIELD] if not celery.AsyncResult(one).ready()]
     control.revoke(SimpleNamespace(app=celery), ids)
     for one in ids:
         state.revoked.discard(one)  # only the table decides what runs

@@ -34,7 +34,7 @@ def is_transactional(celery: Any, name: str, of_call: object = None) -> bool:
     return value
 
 
-def would_join(callback: object) -> bool:
+def is_transactional_send(callback: object) -> bool:
     """Whether a callback is a partial of a task's `delay` or `apply_async`, and that task joins its transaction."""
     if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
         return False
@@ -44,7 +44,7 @@ def would_join(callback: object) -> bool:
     return not task.app.conf.task_always_eager and is_transactional(task.app, task.name, of_call)
 
 
-def advice(celery: Any) -> Iterator[tuple[str, str]]:
+def find_lock_warnings(celery: Any) -> Iterator[tuple[str, str]]:
     """Yield the tasks whose lock would outlast a rollback, with what to do. Raises InvalidConfiguration."""
     if names := sorted(name for name, task in celery.tasks.items() if is_transactional(celery, name) and _locks(task)):
         yield f"unlocking of {', '.join(names)} after a rollback", _ADVICE

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.exceptions import OperationalError
 
 from receiver.celery.messages import concurrency, encrypted, large
-from receiver.celery.messages.conversion import submission
+from receiver.celery.messages.conversion import build_submission
 from receiver.celery.messages.steps import is_successor
-from receiver.celery.sending import alone, blocks, collecting, misspelt, outages, refused
+from receiver.celery.sending import blocks, collecting, misspelt, outages, own_connection, unsupported
 from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.handler.current import CURRENT
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Executable
 
     from receiver.celery.messages.conversion import Message, Submission
-    from receiver.celery.sending.collecting import Collector, Rows
+    from receiver.celery.sending.collecting import OutboxRows, OutcomeCollector
 
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
@@ -42,7 +42,7 @@ _ON_LOOP: Final = (
 
 
 @contextmanager
-def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
+def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
     """Keep the retry or the replacement of a running task until the block ends, and then commit it.
 
     Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
@@ -58,7 +58,7 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submissi
 
 
 @contextmanager
-def keeping() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]]]:
+def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]]]:
     """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
     kept: list[tuple[dict[str, Any] | None, Sequence[Write]]] = []
     token = _KEPT.set(kept)
@@ -70,30 +70,30 @@ def keeping() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]
 
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
-    message = concurrency.with_inherited(celery, encrypted.as_scheduled(celery, message))
+    message = concurrency.with_inherited_option(celery, encrypted.mark_if_entry_is_encrypted(celery, message))
     headers = message["headers"]
-    misspelt.warn_of_call(headers["task"], message["properties"])
-    joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
-    with refused.advising(celery):
-        if (collector := collector_for(headers, joins=joins)) is not None:
-            task = submission(celery, message)
-            collector.add(task, rows_of(task), headers)
-        elif joins or _held_with(headers) is not None or _KEPT.get() is not None:
-            send(headers, submission(celery, message))
+    misspelt.warn_of_call_options(headers["task"], message["properties"])
+    transactional = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
+    with unsupported.add_test_advice_to_errors(celery):
+        if (collector := collector_for(headers, transactional=transactional)) is not None:
+            task = build_submission(celery, message)
+            collector.add(task, build_rows(task), headers)
+        elif transactional or _held_with(headers) is not None or _KEPT.get() is not None:
+            send(headers, build_submission(celery, message))
         else:
             _commit_at_once(celery, message)
 
 
-def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | None:
+def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> OutcomeCollector | None:
     """Return the collector if a message follows from the running task's end. `collecting` has the rule."""
-    if (collector := collecting.current()) is None:
+    if (collector := collecting.current_collector()) is None:
         return None
-    is_from_hook = collector.has_ended and joins and not _has_transaction()
-    return collector if is_from_hook or collecting.is_foretold(headers) else None
+    is_from_hook = collector.has_ended and transactional and not _has_transaction()
+    return collector if is_from_hook or collecting.is_continuation(headers) else None
 
 
 def _has_transaction() -> bool:
-    if blocks.current() is not None or is_holding() or CURRENT.get() is not None:
+    if blocks.current_block() is not None or is_holding() or CURRENT.get() is not None:
         return True
     if not is_django_app_configured():
         return False
@@ -125,10 +125,10 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     # although a plugin has taken a lock for that task.
     token = ORIGIN.set(ORIGIN.get() if call is None else None)
     try:
-        task = submission(celery, message)
+        task = build_submission(celery, message)
     finally:
         ORIGIN.reset(token)
-    alone.commit(*rows_of(task))
+    own_connection.commit(*build_rows(task))
 
 
 def configured_queue() -> str:
@@ -136,15 +136,15 @@ def configured_queue() -> str:
     return queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_django_app_configured() else None)
 
 
-def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:
+def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
     """Return the task's row for the outbox, and the statements that store its message if that is large."""
     make_row: Callable[..., dict[str, Any]] = row_of
-    if blocks.current() is None and is_django_app_configured():
+    if blocks.current_block() is None and is_django_app_configured():
         from receiver.django.outbox import build_project_row as make_row
     if not (by_reference or large.is_large(task)):
         return by_payload(make_row(*task), task.key), []
-    row = by_payload(make_row(*large.by_reference(task)), task.key)
-    return row, large.inserts_of(task, row["queue_id"])
+    row = by_payload(make_row(*large.to_reference(task)), task.key)
+    return row, large.insert_statements(task, row["queue_id"])
 
 
 def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
@@ -152,25 +152,25 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
 
     Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
     """
-    row, parts = rows_of(task)
+    row, parts = build_rows(task)
     labels = task.options.get("labels") or {}
     write_row(row, [*before, *parts], name=labels.get("task", task.handler))
 
 
 def write_row(
-    row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True, name: str | None = None
+    row: dict[str, Any] | None, before: Sequence[Write], *, transactional: bool = True, name: str | None = None
 ) -> None:
-    """Like `write`, for a row of `rows_of` or for statements alone. A warning for a lost task has its `name`."""
+    """Like `write`, for a row of `build_rows` or for statements alone. A warning for a lost task has its `name`."""
     if (kept := _KEPT.get()) is not None:
         kept.append((row, before))
         return
-    if joins and (block := blocks.current()) and (find_session := block.find_session):
+    if transactional and (block := blocks.current_block()) and (find_session := block.find_session):
         from receiver.celery.sending import deferred
 
         block.has_sent = True
         deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
         return
-    if joins and is_holding():
+    if transactional and is_holding():
         from receiver.celery.sending import sessions
 
         if hold(lambda connection: sessions.write(connection, row, before)):
@@ -178,20 +178,20 @@ def write_row(
     call = CURRENT.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
-    if joins and is_django_app_configured():
+    if transactional and is_django_app_configured():
         from receiver.django import sending
 
-        outages.call(sending.send, row, OperationalError, before)
-    elif joins and call is not None:
+        outages.call_with_retries(sending.send, row, OperationalError, before)
+    elif transactional and call is not None:
         for statement in _statements(row, before):
             call.sync_transaction.execute(statement)
     else:
-        alone.commit(row, before)
+        own_connection.commit(row, before)
 
 
-def statements(task: Submission) -> Iterator[Executable]:
+def build_statements(task: Submission) -> Iterator[Executable]:
     """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
-    return _statements(*rows_of(task))
+    return _statements(*build_rows(task))
 
 
 def _statements(row: dict[str, Any] | None, before: Sequence[Write]) -> Iterator[Executable]:

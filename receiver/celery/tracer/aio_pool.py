@@ -16,7 +16,7 @@ from typing import Any
 
 from celery.app import trace
 
-from receiver.celery.apps import has_transport
+from receiver.celery.apps import uses_our_transport
 from receiver.celery.tracer import awaiting
 from receiver.celery.tracer.closure import wrap_task_function
 
@@ -41,7 +41,7 @@ def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: obj
 
 
 def _build(of_celery: Any, of_library: Any, name: str, task: Any, *args: object, **kwargs: object) -> object:
-    if not has_transport(task.app):
+    if not uses_our_transport(task.app):
         return of_library(name, task, *args, **kwargs)
     tracer = of_celery(name, task, *args, **kwargs)
     # The library also awaits a coroutine that a plain function returns.

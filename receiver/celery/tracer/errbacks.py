@@ -23,7 +23,7 @@ from receiver.app.exactly_once import takes_tx, without_tx
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import concurrency, values
-from receiver.celery.messages.conversion import is_exactly_once, is_once
+from receiver.celery.messages.conversion import is_exactly_once, is_wrapped_in_once
 from receiver.celery.tracer.task_proxy import TaskProxy
 
 _EXCEPTION: Final = "errback_exception"
@@ -62,8 +62,11 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     task = celery.tasks.get(errback.task)
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
-    has_key = concurrency.is_key(errback.options.get(concurrency.OPTION)) or concurrency.option_of(task) is not None
-    return has_key or is_exactly_once(task) or is_once(task)
+    has_key = (
+        concurrency.is_valid_key(errback.options.get(concurrency.OPTION))
+        or concurrency.effective_option(task) is not None
+    )
+    return has_key or is_exactly_once(task) or is_wrapped_in_once(task)
 
 
 class _Errback(TaskProxy):
@@ -92,16 +95,16 @@ def _send(errback: Any, request: Any, error: Exception, traceback: str | None) -
         return
 
     def send_with(fields: Mapping[str, object], attributes: Mapping[str, object], **options: object) -> None:
-        exception = {"exception": failures.short_form_of(error), "attributes": attributes}
+        exception = {"exception": failures.serialize_exception(error), "attributes": attributes}
         headers = {**(errback.options.get("headers") or {}), _EXCEPTION: json.dumps(exception)}
-        arguments = (fields, failures.shortened(str(error)), failures.short_traceback(traceback))
+        arguments = (fields, failures.truncate_text(str(error)), failures.truncate_traceback(traceback))
         # The failed task may hide its arguments from logs and pages, so they do not appear here either.
         send(arguments, headers=headers, argsrepr=repr((request.id, type(error).__name__)), **options)
 
     fields = _serializable({name: value for name, value in vars(request).items() if name not in _CANVAS + _ARGUMENTS})
     whole = fields | {name: getattr(request, name) for name in _ARGUMENTS}
     serializers = [values.serializer_of(errback.app, errback), "pickle"]
-    for serializer in values.accepted(serializers, errback.app.conf.accept_content):
+    for serializer in values.accepted_serializers(serializers, errback.app.conf.accept_content):
         with suppress(EncodeError, InvalidRequest):
             send_with(whole, _serializable(vars(error)), serializer=serializer)
             return

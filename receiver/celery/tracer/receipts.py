@@ -13,7 +13,7 @@ from orbit.sdk.runner.current import ATTEMPT
 from orbit.sdk.runner.ending import call_to_end
 from receiver.celery.database import database_variables
 from receiver.celery.messages import steps
-from receiver.celery.messages.conversion import MAPS, id_label_of, is_idempotent, is_once
+from receiver.celery.messages.conversion import MAP_TASKS, id_label_of, is_idempotent, is_wrapped_in_once
 from receiver.celery.sending import collecting
 from receiver.celery.tracer.closure import wrap_task_function
 from receiver.receipts import runs
@@ -35,11 +35,13 @@ class CeleryRun(runs.Run):
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
         super().__init__(attempt)
         self.is_idempotent = is_idempotent(task)
-        self.is_one_call = is_once(task)
+        self.is_one_call = is_wrapped_in_once(task)
         self.is_retry = self.is_retry or bool(message["headers"].get("retries"))
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
-        self.scope = f"celery {message['headers'].get(steps.NESTING) or 0}"  # stored receipts depend on this text
+        self.scope = (
+            f"celery {message['headers'].get(steps.NESTING_HEADER) or 0}"  # stored receipts depend on this text
+        )
         self.has_called = False
         self.error: Exception | None = None
         """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
@@ -56,7 +58,7 @@ class CeleryRun(runs.Run):
 
     def _can_go_on_elsewhere(self) -> bool:
         """Its message is sent again, which needs no attempt."""
-        return collecting.after_end() is None
+        return collecting.collector_if_task_ended() is None
 
 
 class FailureNotingTraceInfo(TraceInfo):  # type: ignore[misc]  # - Celery ships no types
@@ -90,7 +92,7 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
     if (attempt := ATTEMPT.get()) is None:
         return kwargs
     run = attempt.state[runs.Run] = CeleryRun(attempt, task, message, lineage)
-    is_map = task.name in MAPS and isinstance(kwargs.get("it"), list | tuple)
+    is_map = task.name in MAP_TASKS and isinstance(kwargs.get("it"), list | tuple)
     return kwargs | {"it": _Items(kwargs["it"], run)} if is_map else kwargs
 
 

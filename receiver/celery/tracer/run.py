@@ -26,7 +26,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerCancelled, WorkerFailure
 from receiver.app.retries import TASK_RAISED
 from receiver.celery.messages import envelope, first_sent, large, steps
-from receiver.celery.messages.conversion import Message, received
+from receiver.celery.messages.conversion import Message, to_kombu_message
 from receiver.celery.tracer import aio_pool
 from receiver.celery.tracer.receipts import FailureNotingTraceInfo, enforce_attempt_stops
 from receiver.celery.tracer.task_proxy import TaskProxy
@@ -44,7 +44,7 @@ CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
     "EXPIRED",
     "TIME_LIMIT_EXCEEDED",
     "INVALID_PAYLOAD",
-    large.MISSING,
+    large.MESSAGE_MISSING,
 }
 """The codes of the ends that Celery has seen. All others need an announcement."""
 
@@ -64,8 +64,8 @@ class TracedRun:
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             own = envelope.with_defaults(message)
-            redelivered = redelivered or bool(message.get(steps.REQUEUES))
-            got = received(own, task.app.conf.accept_content, redelivered=redelivered)
+            redelivered = redelivered or bool(message.get(steps.REQUEUES_FIELD))
+            got = to_kombu_message(own, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
                 got, app=task.app, task=task, hostname=TracedRun.hostname, on_reject=self._rejected
             )
@@ -100,12 +100,12 @@ class TracedRun:
     def _tracking_steps(self, key: str, task_id: str) -> AbstractContextManager[None]:
         """`key` is that of the message's own task, and `task_id` is Orbit's id of the running one."""
         lineage = steps.lineage_of(self._message, key)
-        return steps.following(self._request_dict, self._request.args, lineage=lineage, task_id=task_id)
+        return steps.track_steps(self._request_dict, self._request.args, lineage=lineage, task_id=task_id)
 
     def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
         """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
-        foretold = steps.foretell(self._request_dict, self._request.args, new_id())
-        return first_sent.passing_on(self._message, key, self._request_dict, foretold)
+        foretold = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
+        return first_sent.propagate(self._message, key, self._request_dict, foretold)
 
     def _fail(self, error: Exception) -> None:
         """Report a failure as Celery's worker does for one that its tracer has not handled."""

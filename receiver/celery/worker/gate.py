@@ -22,7 +22,14 @@ from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery.backend import is_used_by
 from receiver.celery.messages import envelope, first_sent
-from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION, stored_in
+from receiver.celery.messages.conversion import (
+    ANNOUNCE_HANDLER,
+    LARGE_ANNOUNCE_HANDLER,
+    LARGE_HANDLER,
+    OTHER_QUEUE_HANDLER,
+    PAYLOAD_VERSION,
+    parse_stored_message,
+)
 from receiver.celery.sending import revoking
 from receiver.celery.worker.rates import ROUND_TRIP_S, RateLimiter
 from receiver.outbox.activity import note_write
@@ -77,7 +84,7 @@ class CeleryGate(AppGate):
     def active(self) -> list[Active]:
         """Return the running tasks."""
         return [
-            Active(stored_in(strict.canonical(one.task.payload)), call.pid, one.started_at)
+            Active(parse_stored_message(strict.canonical(one.task.payload)), call.pid, one.started_at)
             for call, one in self._running.copy().items()
         ]
 
@@ -87,9 +94,9 @@ class CeleryGate(AppGate):
             return super().lookup_for(key, payload_version, payload)
         if not isinstance(payload, dict) or (headers := _headers_in(payload_version, payload)) is None:
             return None
-        first = first_sent.of(payload, key)
+        first = first_sent.from_message(payload, key)
         result_id = stored_id(headers.get("id")) if self._has_our_backend else None
-        return Lookup(first.key or "", revoking.targets_in(headers), REVOKE_EXPIRES, first.at, result_id)
+        return Lookup(first.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, first.at, result_id)
 
     @cached_property
     def _has_our_backend(self) -> bool:
@@ -139,10 +146,14 @@ class CeleryGate(AppGate):
         """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
         if self.has_blocked is None or not _is_celerys(task.payload_version):
             return super().may_wait(task, result)
-        if task.handler in {ANNOUNCE, LARGE_ANNOUNCE} and result is not None:
+        if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
             # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
             return False
-        name = task.labels.get("task", task.handler) if task.handler in {CARRIER, LARGE} else task.handler
+        name = (
+            task.labels.get("task", task.handler)
+            if task.handler in {OTHER_QUEUE_HANDLER, LARGE_HANDLER}
+            else task.handler
+        )
         return self._is_only_stored(name, task, result) and not self._is_awaited(task)
 
     def _is_awaited(self, task: AssignedTask) -> bool:
@@ -171,7 +182,7 @@ class CeleryGate(AppGate):
         """Whether this is the notice of a revocation that came too late. Such tasks keep their states, as in Celery."""
         if not _is_celerys(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
             return False
-        ids = task.payload.get(revoking.NOTICE_IDS) if isinstance(task.payload, dict) else None
+        ids = task.payload.get(revoking.NOTICE_IDS_FIELD) if isinstance(task.payload, dict) else None
         running = [one.celery_id for one in self._running.values()]
         return isinstance(ids, list) and all(one in running for one in ids)
 

@@ -280,6 +280,8 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
         yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
-    if encrypted.has_tasks(celery) and not (backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend)):
+    if encrypted.has_encrypted_tasks(celery) and not (
+        backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend)
+    ):
         yield "encryption of results", "use receiver.celery:Backend, because yours stores them as they are"
-    yield from transactional.advice(celery)
+    yield from transactional.find_lock_warnings(celery)

@@ -19,18 +19,18 @@ from receiver.app.encrypted import for_key
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
 from receiver.celery import backend, failures
-from receiver.celery.apps import FUNCTIONS, TRANSPORT
+from receiver.celery.apps import RESULT_FUNCTIONS, TRANSPORT
 from receiver.celery.messages.conversion import (
-    ANNOUNCE,
-    ANY_WORKER,
-    CARRIER,
-    LARGE,
-    LARGE_ANNOUNCE,
-    MAPS,
+    ANNOUNCE_HANDLER,
+    ANY_WORKER_VERSION,
+    LARGE_ANNOUNCE_HANDLER,
+    LARGE_HANDLER,
+    MAP_TASKS,
+    OTHER_QUEUE_HANDLER,
     PAYLOAD_VERSION,
     backend_version_of,
     is_exactly_once,
-    queue_of,
+    routed_queue_of,
 )
 from receiver.celery.running import announcing, bodies
 from receiver.celery.running.handlers import Handlers
@@ -64,7 +64,7 @@ class TaskRegistrar:
         self._failures.ignore("*")
         if not isinstance(self._celery.connection_for_write().transport, Transport):
             problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
-            if unread := misspelt.unread_setting(self._celery, "broker_transport"):
+            if unread := misspelt.check_prefixed_setting(self._celery, "broker_transport"):
                 problem = "is not set. {}; {}".format(*unread)
             raise SettingsError("Celery's broker_transport", problem)
         try:
@@ -73,12 +73,14 @@ class TaskRegistrar:
             raise SettingsError("Celery's tasks", str(not_imported(error))) from None
         aio_pool.bypass_tracer()
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
-        for name in (CARRIER, LARGE):
+        for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
             app.on(name)(self._pass_on)
-        for_notices = register(self._handlers.announce_revocation, ANNOUNCE, revoking.NOTICE_VERSION, PAYLOAD_VERSION)
+        for_notices = register(
+            self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
+        )
         app.add_handler(for_notices, None)
         if self._has_backend:
-            self._add_announcers(self._handlers.run_for_any_worker, ANY_WORKER, None)
+            self._add_announcers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
@@ -91,7 +93,7 @@ class TaskRegistrar:
             for queue in sorted(celery.amqp.queues.keys() - self._queues):
                 self._add_queue(queue)
                 self._queues.add(queue)
-            for task, success, function in FUNCTIONS[self._functions :]:
+            for task, success, function in RESULT_FUNCTIONS[self._functions :]:
                 if task.name in self._names:
                     self._attach(celery.tasks[task.name], success, function)
                 self._functions += 1
@@ -101,8 +103,8 @@ class TaskRegistrar:
     def _add_queue(self, queue: str) -> None:
         """Add the handlers that all tasks of a queue share."""
         for name, function in {
-            CARRIER: self._handlers.run,
-            LARGE: bodies.wrap_task_handler(self._handlers.run),
+            OTHER_QUEUE_HANDLER: self._handlers.run,
+            LARGE_HANDLER: bodies.wrap_task_handler(self._handlers.run),
         }.items():
             self._add_handler(function, name, version_of(queue), queue)
         self._add_announcers(self._handlers.announce, version_of(queue), queue)
@@ -110,7 +112,10 @@ class TaskRegistrar:
             self._add_announcers(self._handlers.announce, backend_version_of(queue), queue)
 
     def _add_announcers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
-        for name, function in {ANNOUNCE: announce, LARGE_ANNOUNCE: bodies.wrap_announcement_handler(announce)}.items():
+        for name, function in {
+            ANNOUNCE_HANDLER: announce,
+            LARGE_ANNOUNCE_HANDLER: bodies.wrap_announcement_handler(announce),
+        }.items():
             self._add_handler(function, name, version, queue)
 
     def _add_handler(self, function: bodies.Handler, name: str, version: str, queue: str | None) -> None:
@@ -120,10 +125,10 @@ class TaskRegistrar:
         self._app.for_each_key(lambda key_id: self._app.add_handler(for_key(handler, key_id), queue))
 
     def _add(self, task: Any) -> None:
-        failures.note_functions(task)
+        failures.register_task_code(task)
         awaiting.prepare_task(task)
         name = name_of(task.name)
-        queue = queue_of(self._celery, task.name)
+        queue = routed_queue_of(self._celery, task.name)
         self._add_handler(self._handlers.run, name, "v1", queue)
         if not task.name.startswith("celery."):  # Celery's banner leaves its own tasks out in the same way
             self._app.note_task(task.name, queue)
@@ -131,9 +136,9 @@ class TaskRegistrar:
         if self._has_backend:
             self._app.add_resolution(name, Function(partial(self._resolved, task)))
         for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
-            for carrier in (CARRIER, LARGE):
+            for carrier in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
                 self._app.add_body(carrier, versions, Function(self._pass_on))
-            for caller in (name, *MAPS):
+            for caller in (name, *MAP_TASKS):
                 self._app.add_body(caller, versions, Function(self._handlers.run_body))
 
     def _attach(self, task: Any, success: bool, function: Any) -> None:

@@ -12,7 +12,7 @@ from orbit.mysql.pool import LanePool
 from orbit.page.share import uninterrupted
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
-from receiver.flows.reading import Flows
+from receiver.flows.reading import FlowReader
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.survey import Signs, read_signs
 from receiver.observe.waiting import count_reviews
@@ -103,7 +103,7 @@ class Facts:
         self.queries = Queries(self.lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self.lanes, **settings.scope)
         self.outbox = Outbox(self.lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
-        self.flows = Flows(self.lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+        self.flows = FlowReader(self.lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
         self._counted: dict[datetime, int] = {}
         self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0

@@ -18,12 +18,12 @@ from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from orbit.sdk.task_ids import has_orbit_form
 from receiver.explanations import explain_error
-from receiver.flows.reading import Flow, Flows
+from receiver.flows.reading import Flow, FlowReader
 from receiver.observe.stalls.internal import search_pages
 from receiver.observe.stalls.live import LiveTasks, TooMany, messages_of
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
-from receiver.records.joins.states import CHORD, Join, State
+from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
 from receiver.records.outbox.rows import CALL_S, MOST, NAMED, Outbox
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.rows import stored_id
@@ -78,7 +78,7 @@ class StallCheck:
         self._most = most
         self._queue_id = client.credentials.queue_id
         self._rows = Rows(lanes, {"queue_id": self._queue_id}, CALL_S)
-        self._flows = Flows(lanes, self._queue_id)
+        self._flows = FlowReader(lanes, self._queue_id)
         self._outbox = Outbox(lanes, self._queue_id)
         self._unchecked: str | None = None
 
@@ -104,13 +104,13 @@ class StallCheck:
         # With several queues in one database, a row that names none can belong to any.
         queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
         sent_at = {}
-        for state in (State.WAITING, State.HELD):
-            rows = await self._rows.fetch(lookups.OLDEST, state=state.value, most=self._most + 1)
+        for state in (JoinState.WAITING, JoinState.HELD):
+            rows = await self._rows.fetch(lookups.OLDEST_IN_STATE, state=state.value, most=self._most + 1)
             if len(rows) > self._most:
                 self._unchecked = f"more than {self._most:,} flows are unfinished"
             for *columns, created_at in rows:
                 join = Join._make(columns)
-                if created_at and join.queue_id in queues and (join.is_chord or state is State.WAITING):
+                if created_at and join.queue_id in queues and (join.is_chord or state is JoinState.WAITING):
                     sent_at[join] = valid_time(created_at)
         return sent_at
 
@@ -121,10 +121,10 @@ class StallCheck:
         members: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
-            awaited = await self._rows.fetch(lookups.AWAITED, ids=ids, names=names)
+            awaited = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
             if dead := await self._without_result({task_id for _, _, task_id in awaited if task_id}):
                 # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
-                awaited = await self._rows.fetch(lookups.AWAITED, ids=ids, names=names)
+                awaited = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
                 members |= {join_id: key for join_id, key, task_id in awaited if task_id in dead}
         flows = await self._unchanged([join for join in waiting if join.id in members])
         return [Stalled(flow, members[flow.join.id]) for flow in flows]
@@ -138,7 +138,7 @@ class StallCheck:
         return task_ids - {run.task.task_id for run in found.tasks if _is_live(run)}
 
     async def _stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[Stalled]:
-        left = {join.id.removeprefix(CHORD): join for join in sent_at}
+        left = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTasks(self._client, self._subscription_id, self._rows, self._most)
         async with aclosing(live.keys(lambda: min(sent_at[join] for join in left.values()))) as pages:
@@ -159,8 +159,8 @@ class StallCheck:
         return await self._explained(flows) if flows else []
 
     async def _unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
-        current = set(await lookups.read(self._rows, [join.id for join in suspects[:MOST]]))
-        return await self._flows.first_described([Flow(join) for join in suspects if join in current], NAMED)
+        current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MOST]]))
+        return await self._flows.describe_first([Flow(join) for join in suspects if join in current], NAMED)
 
     async def _explained(self, chords: Sequence[Flow]) -> list[Stalled]:
         ignored = await self._ignored_members([flow.join for flow in chords[:NAMED]])
@@ -176,7 +176,7 @@ class StallCheck:
 
     async def _ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
         """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""
-        left = {join.id.removeprefix(CHORD): join for join in chords}
+        left = {join.id.removeprefix(CHORD_PREFIX): join for join in chords}
         found: dict[str, str] = {}
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
         async for runs in search_pages(self._client, search, self._most):

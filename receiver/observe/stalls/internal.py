@@ -20,7 +20,7 @@ from orbit.sdk import HTTPError
 from orbit.sdk.dashboard import search_tasks
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
-from receiver.records.joins.states import Join, State, join_id_of
+from receiver.records.joins.states import Join, JoinState, chord_join_id
 from receiver.records.outbox import blocked
 from receiver.records.outbox.rows import CALL_S, MOST, NAMED
 
@@ -72,11 +72,11 @@ async def cancelled_chords(client: OrbitClient, lanes: Lane | LanePool, subscrip
     runs = {run.task.key: run for run in found if run.task.key}
     rows = Rows(lanes, {}, CALL_S)
     chords = [row for row in await blocked.announced(rows, list(runs)) if row.is_chord]
-    ids, large = [join_id_of(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
+    ids, large = [chord_join_id(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
     return [
         Cancelled(join, runs[join.key])
-        for join in await lookups.of_rows(rows, ids, large, State.RELEASED)
-        if join.state == State.RELEASED and join.key and join.key in runs
+        for join in await lookups.fetch_by_ids_or_keys(rows, ids, large, JoinState.RELEASED)
+        if join.state == JoinState.RELEASED and join.key and join.key in runs
     ]
 
 

@@ -12,7 +12,7 @@ from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
 from receiver.observe.flows import members_done, shell_arguments
 from receiver.observe.tasks.causes import meaning_of
-from receiver.records.joins.states import CHORD
+from receiver.records.joins.states import CHORD_PREFIX
 from receiver.records.outbox.rows import NAMED
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ def cancelled_problem(chord: Cancelled) -> Problem:
     """Describe a complete chord whose callback is not sent."""
     return Problem(
         source="Orbit",
-        title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD)}",
+        title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD_PREFIX)}",
         advice=f"{_name_of(chord.run)} was cancelled before it could send this callback. `receiver dismiss` gives up"
         " all such chords. To send the callback, run:",
         command=f"orbit task retry {chord.run.task.task_id}",

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall, CeleryHistory
     from orbit.protocol.http.history import AttemptRecord, AuditEntry
     from orbit.protocol.http.tasks import TaskSummary
-    from receiver.flows.reading import Flow, Member
+    from receiver.flows.reading import Flow, FlowMember
     from receiver.observe.tasks.reader import Reader, Task
 
 AUDITED: Final = 10
@@ -57,7 +57,7 @@ class History(NamedTuple):
     steps: Sequence[Step] = ()
     failure: CeleryFailure | None = None
     flow: Flow | None = None
-    members: Sequence[tuple[Member, Task | None]] = ()
+    members: Sequence[tuple[FlowMember, Task | None]] = ()
     receipts: int = 0
     has_more_receipts: bool = False
 
@@ -214,7 +214,7 @@ async def _count_receipts(reader: Reader, task: Task) -> int:
     return int(found[0][0]) if found else 0
 
 
-async def _member(reader: Reader, member: Member) -> Task | None:
+async def _member(reader: Reader, member: FlowMember) -> Task | None:
     return await find(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
 
 

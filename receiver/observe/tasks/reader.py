@@ -16,7 +16,7 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from receiver.django.installed import DJANGO_TASK_HANDLER
-from receiver.flows.reading import Flows
+from receiver.flows.reading import FlowReader
 from receiver.observe.find import Told
 from receiver.observe.tasks.queues import Kind, Queues
 from receiver.observe.tasks.state import Facts, Status, status_for
@@ -115,7 +115,7 @@ class Reader:
         self.settings, self.client, self.lanes, self.queues, self.now = settings, client, lanes, queues, now
         queue_id = settings.credentials.queue_id
         self.outbox = UnsentTasks(lanes, queue_id, ANSWER_S)
-        self.flows = Flows(lanes, queue_id, budget_s=ANSWER_S)
+        self.flows = FlowReader(lanes, queue_id, budget_s=ANSWER_S)
         self.quarantine = Quarantine(lanes, **settings.scope)
         self.inbox = Queries(lanes, **settings.scope, budget_s=ANSWER_S)
         self._rows = Rows(lanes, settings.scope, ANSWER_S)

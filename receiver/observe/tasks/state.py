@@ -28,7 +28,7 @@ from receiver.inbox.outcome import Outcome
 from receiver.observe.flows import HELD, members_done
 from receiver.observe.tasks.causes import meaning_of
 from receiver.observe.waiting import NOT_STARTED
-from receiver.records.joins.states import State as JoinState
+from receiver.records.joins.states import JoinState
 from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State as Keeping
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from orbit.mysql.transaction import Transaction
 from receiver.records.access import sql
 
-OLD: Final = sql(
+SELECT_OLD: Final = sql(
     "SELECT written_at, sha256, operation_key, EXISTS (SELECT 1 FROM receiver_outbox AS sent"
     " WHERE sent.operation_key = body.operation_key AND body.queue_id IN (sent.queue_id, ''))"
     " FROM receiver_bodies AS body FORCE INDEX (by_time) WHERE part = 0 AND queue_id IN ($queue_id, '')"
@@ -15,7 +15,9 @@ OLD: Final = sql(
     " ORDER BY written_at, sha256 LIMIT $most"
 )
 """The row of a step names the queue of the end that has sent it, even if the step's message names none."""
-SIZES: Final = sql("SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC")
+SELECT_PART_SIZES: Final = sql(
+    "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
+)
 _PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
 _LOCK_THESE: Final = "WHERE b.sha256 = $sha256 AND b.part IN ($parts) FOR UPDATE SKIP LOCKED"
 LOCK_PARTS: Final = replace(
@@ -29,7 +31,7 @@ REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND
 DATE_BODY: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
 
 
-class Body(NamedTuple):
+class OldBody(NamedTuple):
     """A row of OLD."""
 
     written_at: datetime
@@ -38,13 +40,13 @@ class Body(NamedTuple):
     in_outbox: bool
 
 
-async def date(body: Body, tx: Transaction) -> None:
+async def reset_age(body: OldBody, tx: Transaction) -> None:
     """Let a message begin to age now."""
     if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
         await tx.execute(DATE_BODY, {"sha256": body.sha256})
 
 
-async def delete_parts(body: Body, parts: list[int], tx: Transaction) -> int:
+async def delete_parts(body: OldBody, parts: list[int], tx: Transaction) -> int:
     """Delete nothing if a replay writes the message again, or has done so. It begins with the first part."""
     wanted = {0, *parts}
     locked = dict(await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": sorted(wanted)}))

@@ -9,7 +9,7 @@ from orbit.mysql.statement import Written
 from orbit.mysql.transaction import Asked, Transaction
 from receiver.records.access import named, sql
 from receiver.records.joins import chords
-from receiver.records.joins.states import COLUMNS, Join, State
+from receiver.records.joins.states import COLUMNS, Join, JoinState
 
 _LOCK: Final = sql(
     f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"
@@ -52,7 +52,7 @@ async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
     return [Join._make(row) for row in await tx.fetch(_LOCK, {"ids": sorted(ids)})] if ids else []
 
 
-def locks_of(ids: Collection[str]) -> list[Asked]:
+def lock_statements(ids: Collection[str]) -> list[Asked]:
     """Return the query of `lock`, if it needs one, for a caller that sends it together with other statements."""
     return [(_LOCK, {"ids": sorted(ids)})] if ids else []
 
@@ -60,11 +60,11 @@ def locks_of(ids: Collection[str]) -> list[Asked]:
 async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:
     """Lock these joins. A member can end before its chord is written, as in a replay, so missing ones are created."""
     if ids:
-        await tx.execute(creation_of(ids, queue_id))
+        await tx.execute(create_statement(ids, queue_id))
     return await lock(tx, ids)
 
 
-def creation_of(ids: Collection[str], queue_id: str) -> Written:
+def create_statement(ids: Collection[str], queue_id: str) -> Written:
     """Return the statement that locks these joins in their order, and creates the missing ones as UNKNOWN."""
     return _CREATE_UNKNOWN.of([{"id": one, "queue_id": queue_id} for one in sorted(ids)])
 
@@ -76,4 +76,4 @@ async def save(tx: Transaction, join: Join) -> None:
 
 async def close(tx: Transaction, join: Join) -> None:
     """Note that nobody needs the members of a locked join any more."""
-    await save(tx, join._replace(state=State.CLOSED))
+    await save(tx, join._replace(state=JoinState.CLOSED))

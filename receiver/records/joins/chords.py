@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.records.joins.states import join_id_of
+from receiver.records.joins.states import chord_join_id
 from receiver.records.outbox.states import NEVER_S, RowState
 
 if TYPE_CHECKING:
@@ -38,16 +38,16 @@ _ADD: Final = (
     " VALUES (%(join_id)s, %(member_id)s, %(run)s, 1, NULL, 'PENDING')"
     " AS new ON DUPLICATE KEY UPDATE member_id = new.member_id"
 )
-RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
-STATE_AND_KEY: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
-MEMBERS: Final = (
+SELECT_RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
+SELECT_STATE_AND_KEY: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
+SELECT_MEMBERS: Final = (
     "SELECT m.member_id, m.position, m.state FROM receiver_joins AS j"
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
     " WHERE j.join_id = %(join_id)s AND m.member_id > %(after)s ORDER BY m.member_id LIMIT %(most)s"
 )
 
 
-def blocked(row: dict[str, Any]) -> dict[str, Any]:
+def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return the values of `by_payload` for a chord's task. Its members report themselves, so no check is ever due."""
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
@@ -55,14 +55,14 @@ def blocked(row: dict[str, Any]) -> dict[str, Any]:
 def begin(chord: str, row: dict[str, Any]) -> Write:
     """Return the statement that goes with the INSERT of a chord's blocked row."""
     key, queue_id = str(row["operation_key"]), row["queue_id"]
-    return BEGIN, {"join_id": join_id_of(chord), "key": key, "queue_id": queue_id, "size": None}
+    return BEGIN, {"join_id": chord_join_id(chord), "key": key, "queue_id": queue_id, "size": None}
 
 
 def set_size(chord: str, size: int) -> Write:
     """Return the statement for the number of members. Celery knows it before it sends the last, which so decides."""
-    return _SET_SIZE, {"join_id": join_id_of(chord), "size": size}
+    return _SET_SIZE, {"join_id": chord_join_id(chord), "size": size}
 
 
 def add_member(chord: str, member_id: str, run: int) -> Write:
     """Return the statement for `add_to_chord`. It leaves the join's row alone, which results would have to wait for."""
-    return _ADD, {"join_id": join_id_of(chord), "member_id": member_id, "run": run}
+    return _ADD, {"join_id": chord_join_id(chord), "member_id": member_id, "run": run}

@@ -4,7 +4,16 @@
 from typing import Final, NamedTuple
 
 from receiver.records.access import Rows, sql
-from receiver.records.joins.states import AFTER, CHORD, COLUMNS, MISSING, PENDING, SUCCEEDED, Join, State
+from receiver.records.joins.states import (
+    AFTER_PREFIX,
+    CHORD_PREFIX,
+    COLUMNS,
+    MISSING,
+    PENDING,
+    SUCCEEDED,
+    Join,
+    JoinState,
+)
 from receiver.records.outbox.blocked import IS_CANCELLED, SEARCHED
 from receiver.records.outbox.states import RowState
 
@@ -17,10 +26,10 @@ _ITS_ROW: Final = (
     f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{RowState.BLOCKED}'"
 )
 _BY_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
-_IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER)}) = '{AFTER}'"
+_IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER_PREFIX)}) = '{AFTER_PREFIX}'"
 _OF_AFTER: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
 
-HAS_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
+PROBE_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
 TABLES_EXIST: Final = sql(
     "SELECT COUNT(*) = 3 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
@@ -31,19 +40,19 @@ BY_KEY: Final = sql(
     f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
-COUNT: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT $most) AS found")
-IN_STATE: Final = sql(
+COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT $most) AS found")
+NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
     f" FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
     f" LEFT JOIN {_ITS_ROW} ORDER BY j.changed_at DESC"
 )
-OLDEST: Final = sql(
+OLDEST_IN_STATE: Final = sql(
     f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_BY_STATE} ORDER BY changed_at LIMIT $most) AS j"
     f" LEFT JOIN {_ITS_ROW}"
 )
-HELD: Final = sql(
+HELD_BY_FAILURE: Final = sql(
     f"SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state) STRAIGHT_JOIN {_ITS_ROW}"
-    f" WHERE j.state = '{State.HELD}' AND {_OF_AFTER} AND j.failed AND NOT j.any_end"
+    f" WHERE j.state = '{JoinState.HELD}' AND {_OF_AFTER} AND j.failed AND NOT j.any_end"
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
@@ -52,7 +61,7 @@ _BY_MEMBER: Final = (
     "receiver_members AS m FORCE INDEX (by_member)"
     " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
 )
-WAITING_FOR: Final = sql(
+JOINS_WAITING_FOR: Final = sql(
     f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {_BY_MEMBER} LEFT JOIN receiver_outbox AS o"
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
     f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_OF_AFTER}"
@@ -63,7 +72,9 @@ KEYS_WAITING_FOR: Final = sql(
 )
 _AMONG: Final = f"SELECT DISTINCT m.member_id FROM {_BY_MEMBER} AND j.run = m.run WHERE m.member_id IN ($ids)"
 MEMBERS_OF_AFTER: Final = sql(f"{_AMONG} AND {_OF_AFTER}")
-MEMBERS_OF_CHORDS: Final = sql(f"{_AMONG} AND LEFT(m.join_id, {len(CHORD)}) = '{CHORD}' AND j.state <> 'closed'")
+MEMBERS_OF_CHORDS: Final = sql(
+    f"{_AMONG} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
+)
 
 _OF_JOIN: Final = "FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
 MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {_OF_JOIN} AND member_id IN ($members)")
@@ -88,7 +99,7 @@ OPEN_MEMBERS: Final = sql(
     f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
 )
 """The members that have not succeeded, except for those of which nothing at all is known."""
-AWAITED: Final = sql(
+FIRST_PENDING_MEMBERS: Final = sql(
     "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE j.join_id IN ($ids) AND o.operation_key = (SELECT m.member_id FROM receiver_members AS m"
@@ -103,7 +114,7 @@ AWAITED: Final = sql(
 it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
 
 
-class Listed(NamedTuple):
+class ListedJoin(NamedTuple):
     """A join, with whether its row is blocked, and whether its task is cancelled."""
 
     join: Join
@@ -111,23 +122,25 @@ class Listed(NamedTuple):
     is_cancelled: bool
 
 
-async def newest(rows: Rows, state: State, most: int) -> list[Listed]:
+async def fetch_newest(rows: Rows, state: JoinState, most: int) -> list[ListedJoin]:
     """Return the newest joins in a state, or none without the tables. Raises NotCommitted. Safe to cancel."""
-    found = await rows.fetch_if_migrated(IN_STATE, state=state.value, most=most)
-    return [Listed(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in found]
+    found = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
+    return [
+        ListedJoin(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in found
+    ]
 
 
-async def read(rows: Rows, ids: list[str]) -> list[Join]:
+async def fetch_by_ids(rows: Rows, ids: list[str]) -> list[Join]:
     """Return those of these joins that exist. Raises NotCommitted. Safe to cancel."""
     return [Join._make(row) for row in await rows.fetch(BY_ID, ids=ids)]
 
 
-async def of_rows(rows: Rows, ids: list[str], large_keys: list[str], *states: State) -> list[Join]:
+async def fetch_by_ids_or_keys(rows: Rows, ids: list[str], large_keys: list[str], *states: JoinState) -> list[Join]:
     """Like `read`, but also search the newest joins in these states for those with `large_keys`.
 
     The row of a chord with a large callback only refers to its message, and so does not name its join.
     """
-    found = await read(rows, ids)
+    found = await fetch_by_ids(rows, ids)
     for state in states:
         found += map(Join._make, await rows.fetch(BY_KEY, state=state.value, keys=large_keys))
     return found

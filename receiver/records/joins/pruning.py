@@ -7,18 +7,18 @@ from typing import Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
 from receiver.records.access import execute_each, sql
-from receiver.records.joins.states import CHORD, OPEN
+from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES
 
 _JOINS: Final = "receiver_joins AS j FORCE INDEX (PRIMARY)"
 _VERSION: Final = "j.changed_at, j.join_id, j.state, j.run"
-_OPEN: Final = ", ".join(f"'{state}'" for state in OPEN)
+_OPEN: Final = ", ".join(f"'{state}'" for state in OPEN_JOIN_STATES)
 _VIEW: Final = (
     "FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
     " ORDER BY v.task_version DESC LIMIT 1"
 )
-ANY: Final = sql("SELECT 1 FROM receiver_joins LIMIT 1")
-OLD: Final = sql(
+SELECT_ANY: Final = sql("SELECT 1 FROM receiver_joins LIMIT 1")
+SELECT_OLD: Final = sql(
     f"SELECT {_VERSION}, j.operation_key, o.state, o.due_at, o.chosen_queue_id,"
     f" (SELECT v.state {_VIEW}), (SELECT v.updated_at {_VIEW}) FROM receiver_joins AS j FORCE INDEX (by_state)"
     " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -44,7 +44,7 @@ EMPTY: Final = sql(
 DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
 
 
-class Old(NamedTuple):
+class OldJoin(NamedTuple):
     """A join, with its task's row in the outbox and the view of that, as far as they exist."""
 
     changed_at: datetime
@@ -61,10 +61,10 @@ class Old(NamedTuple):
     @property
     def is_open_chord(self) -> bool:
         """Whether it is a chord that still counts its members."""
-        return self.id.startswith(CHORD) and self.state in OPEN
+        return self.id.startswith(CHORD_PREFIX) and self.state in OPEN_JOIN_STATES
 
 
-async def delete(joins: Sequence[Old], most: int, tx: Transaction) -> bool:
+async def delete(joins: Sequence[OldJoin], most: int, tx: Transaction) -> bool:
     """Delete some members of those joins that have not changed, and each join after its last. Return if more remain."""
     unchanged = {(one.changed_at, one.id, one.state, one.run) for one in joins}
     ids = [row[1] for row in await tx.fetch(LOCK, {"ids": [one.id for one in joins]}) if tuple(row) in unchanged]

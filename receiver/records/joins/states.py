@@ -3,8 +3,8 @@
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-AFTER: Final = "after "
-CHORD: Final = "chord "
+AFTER_PREFIX: Final = "after "
+CHORD_PREFIX: Final = "chord "
 """The two beginnings of a join's id."""
 
 PENDING: Final = "PENDING"
@@ -12,11 +12,11 @@ MISSING: Final = "MISSING"
 SUCCEEDED: Final = "SUCCEEDED"
 FAILED: Final = "FAILED"
 """States of a member. Each one but the first two is an end. The others are those of `TaskResult`."""
-HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
+HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
 """The states of a member that keep a task from starting until an operator acts."""
 
 
-class State(StrEnum):
+class JoinState(StrEnum):
     """The column `state` of a join."""
 
     UNKNOWN = "unknown"
@@ -31,7 +31,7 @@ class State(StrEnum):
     """Nobody needs the members any more."""
 
 
-OPEN: Final = (State.UNKNOWN, State.WAITING, State.HELD, State.FAILED, State.READY)
+OPEN_JOIN_STATES: Final = (JoinState.UNKNOWN, JoinState.WAITING, JoinState.HELD, JoinState.FAILED, JoinState.READY)
 
 COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing, state"
 """The columns of `Join`."""
@@ -54,19 +54,19 @@ class Join(NamedTuple):
     @property
     def is_chord(self) -> bool:
         """Whether Celery has made this join."""
-        return self.id.startswith(CHORD)
+        return self.id.startswith(CHORD_PREFIX)
 
     @property
-    def has_all_ends(self) -> bool:
+    def have_all_members_ended(self) -> bool:
         """Whether all members have ended, apart from those that `add_to_chord` has added."""
         return self.size is not None and self.succeeded + self.failed >= self.size
 
 
-def id_of_after(key: str, queue_id: str) -> str:
+def after_join_id(key: str, queue_id: str) -> str:
     """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
-    return f"{AFTER}{key} {queue_id}".rstrip()
+    return f"{AFTER_PREFIX}{key} {queue_id}".rstrip()
 
 
-def join_id_of(chord: str) -> str:
+def chord_join_id(chord: str) -> str:
     """Return the id of the join for the `stored_id` of a chord's group."""
-    return CHORD + chord
+    return CHORD_PREFIX + chord

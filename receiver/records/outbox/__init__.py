@@ -8,8 +8,8 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | (no row), discarded  | waiting     | `inserts`          | a sender (1)             | it writes a task              |
 | (no row), discarded  | blocked     | `inserts`          | a sender                 | with `after`, or a chord      |
 | (no row), discarded  | refused     | `inserts`          | a sender                 | a replay derives the task     |
-| (no row)             | waiting (2) | WRITE_STEPS        | flows.conclusion         | a result has next steps       |
-| (no row)             | blocked     | WRITE_STEPS        | flows.conclusion         | a result begins a chord       |
+| (no row)             | waiting (2) | WRITE_STEPS        | flows.commit_hook        | a result has next steps       |
+| (no row)             | blocked     | WRITE_STEPS        | flows.commit_hook        | a result begins a chord       |
 | (no row)             | waiting     | SEND_COPY          | flows.joins.send_failure | a chord fails or is given up  |
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
@@ -19,7 +19,7 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |
 | waiting              | waiting     | MARK_FAILED        | the relay: claims.settle | any other failure             |
-| waiting, submitted   | submitted   | FOLLOW             | flows.conclusion         | a result is stored (6)        |
+| waiting, submitted   | submitted   | FOLLOW             | flows.commit_hook        | a result is stored (6)        |
 | waiting, submitted   | submitted   | FOLLOW_TEXT        | quarantine.resubmission  | `quarantine resubmit`         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |

@@ -5,8 +5,7 @@ from typing import Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS
 from receiver.records.access import Rows, sql
-from receiver.records.joins.states import AFTER, id_of_after, join_id_of
-from receiver.records.joins.states import State as JoinState
+from receiver.records.joins.states import AFTER_PREFIX, JoinState, after_join_id, chord_join_id
 from receiver.records.outbox.states import (
     AFTER_KEYS,
     CHECK_LONGEST_S,
@@ -81,7 +80,7 @@ UNCHECKED: Final = sql(
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
     f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {_IN_QUEUE}"
     f" AND due_at <= ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND) ORDER BY due_at LIMIT $most) AS o"
-    f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER}', o.operation_key, ' ', o.queue_id))"
+    f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER_PREFIX}', o.operation_key, ' ', o.queue_id))"
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
 """How many rows with `after` have no join yet, and for how many seconds a check is overdue. A check that fails has
@@ -157,7 +156,7 @@ class Due(NamedTuple):
     @property
     def join_id(self) -> str:
         """The id of its join."""
-        return id_of_after(self.key, self.queue_id)
+        return after_join_id(self.key, self.queue_id)
 
 
 class Names(NamedTuple):
@@ -173,7 +172,9 @@ class Names(NamedTuple):
     @property
     def join_id(self) -> str:
         """The id of its join, as far as the row names it."""
-        return join_id_of(self.chord or "") if self.handler in ANNOUNCEMENTS else id_of_after(self.key, self.queue_id)
+        return (
+            chord_join_id(self.chord or "") if self.handler in ANNOUNCEMENTS else after_join_id(self.key, self.queue_id)
+        )
 
 
 async def announced(rows: Rows, keys: list[str]) -> list[Announced]:

@@ -17,7 +17,7 @@ WRITE_OUTCOMES: Final = {
     False: RepeatedRow(named(WRITE_OUTCOME)),
     True: RepeatedRow(named(WRITE_SECONDHAND_OUTCOME)),
 }
-"""By whether a state is secondhand; see `receiver.flows.end.State`."""
+"""By whether a state is secondhand; see `receiver.flows.outcome.BackendState`."""
 FAILED_STEPS: Final = sql(
     "SELECT r.result_id, r.state, "
     + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
 from receiver.records.access import Rows, sql
-from receiver.records.joins.states import id_of_after
+from receiver.records.joins.states import after_join_id
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.awaited import AWAITED, AWAITED_AMONG
 from receiver.records.revocations.rows import Revocation, Target
@@ -83,6 +83,6 @@ async def find_written_at(rows: Rows, key: str) -> datetime | None:
     ((created_at,),) = await rows.fetch(SENT_AT, key=key)
     if created_at is None:
         return None
-    ids = [id_of_after(key, queue_id) for queue_id in (rows.scope["queue_id"], NO_QUEUE)]
+    ids = [after_join_id(key, queue_id) for queue_id in (rows.scope["queue_id"], NO_QUEUE)]
     found = await rows.fetch_if_migrated(BLOCKED_AT, ids=ids, written_at=valid_time(created_at))
     return valid_time((found and found[0][0]) or created_at)

@@ -74,7 +74,7 @@ class Awaited:
         Those that have held one longest come first, because Orbit would remove them first.
         """
         keys: dict[str, None] = {}
-        fetch = partial(self._rows.fetch_if_migrated, lookups.HELD, most=most)
+        fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)
         async for held in keyset_pages(fetch, at=None, after=""):
             for _, join_id, run in held:
                 failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)

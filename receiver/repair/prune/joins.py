@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.logs import get_logger
 from receiver.records.access import LONG_AGO, if_migrated, keyset_pages
 from receiver.records.joins import pruning
-from receiver.records.joins.states import CHORD, OPEN, SUCCEEDED, State
+from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
 from receiver.repair.prune.chords import Chord, beyond_repair
@@ -41,14 +41,14 @@ class Joins(Cleanup):
 
     async def exist(self) -> bool:
         """Return whether there is any join."""
-        return bool(await if_migrated(self._rows.fetch(pruning.ANY)))
+        return bool(await if_migrated(self._rows.fetch(pruning.SELECT_ANY)))
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
         """Remove the joins whose tasks need their members no more."""
-        async for page in self._old(State, cutoffs.finished):
+        async for page in self._old(JoinState, cutoffs.finished):
             await self._remove([one for one in page if not one.is_open_chord and await self._is_due(one, cutoffs)])
 
-    async def _is_due(self, join: pruning.Old, cutoffs: Cutoffs) -> bool:
+    async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
         if join.chosen_queue_id not in {None, self._queue_id}:
             return False
         if join.row_state == RowState.DISCARDED:
@@ -63,9 +63,11 @@ class Joins(Cleanup):
 
     async def remove_broken_chords(self, before: datetime) -> None:
         """Remove the chords that have stood still since this time, and that nobody can repair. It reads the outbox."""
-        async for page in self._old(OPEN, before):
+        async for page in self._old(OPEN_JOIN_STATES, before):
             chords = {
-                Chord(one.id.removeprefix(CHORD), one.key, one.changed_at): one for one in page if one.is_open_chord
+                Chord(one.id.removeprefix(CHORD_PREFIX), one.key, one.changed_at): one
+                for one in page
+                if one.is_open_chord
             }
             broken = await beyond_repair(self._rows, await self._outbox.names() or [""], chords)
             await self._remove([chords[chord] for chord in broken])
@@ -84,16 +86,16 @@ class Joins(Cleanup):
                 if await paced(self._commit(partial(remove_entries, entries))):
                     _log.warning("chords given up", keys=", ".join(one.key for one in entries))
 
-    async def _old(self, states: Iterable[State], before: datetime) -> AsyncIterator[list[pruning.Old]]:
+    async def _old(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
         if not await self.exist():
             return
         fetch = partial(
-            self._rows.fetch, pruning.OLD, names=await self._outbox.names() or [""], before=before, most=PAGE
+            self._rows.fetch, pruning.SELECT_OLD, names=await self._outbox.names() or [""], before=before, most=PAGE
         )
         for state in states:
             async for page in keyset_pages(partial(fetch, state=state.value), at=LONG_AGO, after=""):
-                yield [pruning.Old._make(row) for row in page]
+                yield [pruning.OldJoin._make(row) for row in page]
 
-    async def _remove(self, joins: Sequence[pruning.Old]) -> None:
+    async def _remove(self, joins: Sequence[pruning.OldJoin]) -> None:
         for start in range(0, len(joins), BATCH):
             await self._repeat(partial(pruning.delete, joins[start : start + BATCH], MEMBERS_AT_ONCE))

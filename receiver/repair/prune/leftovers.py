@@ -44,22 +44,24 @@ class Leftovers(Cleanup):
     async def date_bodies(self) -> None:
         """Let a message that was written before its task begin to age, once that task is in the outbox.
 
-        Until then, its time is far ahead; see `receiver.celery.messages.large.beforehand`. Call this before rows leave
+        Until then, its time is far ahead; see `receiver.celery.messages.large.with_delayed_pruning`. Call this before rows leave
         there.
         """
         async for body in self._bodies(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
             if body.in_outbox:
-                await paced(self._commit(partial(bodies.date, body)))
+                await paced(self._commit(partial(bodies.reset_age, body)))
 
-    async def _bodies(self, since: datetime, before: datetime) -> AsyncIterator[bodies.Body]:
-        fetch = partial(self._rows.fetch_if_migrated, bodies.OLD, before=before, most=PAGE)
+    async def _bodies(self, since: datetime, before: datetime) -> AsyncIterator[bodies.OldBody]:
+        fetch = partial(self._rows.fetch_if_migrated, bodies.SELECT_OLD, before=before, most=PAGE)
         async for rows in keyset_pages(fetch, at=since, after=""):
-            for body in map(bodies.Body._make, rows):
+            for body in map(bodies.OldBody._make, rows):
                 yield body
 
-    async def _remove_body(self, body: bodies.Body) -> None:
+    async def _remove_body(self, body: bodies.OldBody) -> None:
         """A message can be too large for one transaction. Its first part goes last, because a pass finds it by that."""
-        for parts in batches((part, size) for part, size in await self._rows.fetch(bodies.SIZES, sha256=body.sha256)):
+        for parts in batches(
+            (part, size) for part, size in await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
+        ):
             if not await paced(self._commit(partial(bodies.delete_parts, body, parts))):
                 return
 

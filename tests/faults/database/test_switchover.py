@@ -10,7 +10,7 @@ from orbit.mysql.connection import hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.sandbox import mysql_server
-from receiver.celery.sending import alone
+from receiver.celery.sending import own_connection
 from receiver.outbox.connections import IS_READ_ONLY
 from receiver.outbox.outages import Waiter, waiting
 from tests.support.database.admin import sql
@@ -77,10 +77,12 @@ async def server_of(lane):
 async def test_connections_that_only_read_follow_an_address_that_moves_late(pair, monkeypatch, asks_itself):
     dsn = pair.dsns["one address"]
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
-    monkeypatch.setattr(alone, "is_django_app_configured", lambda: False)  # another test may have set Django up
+    monkeypatch.setattr(
+        own_connection, "is_django_app_configured", lambda: False
+    )  # another test may have set Django up
     monkeypatch.setattr(hosts, "TRUSTED_S", 0)
     query = f"{WHICH} UNION ALL SELECT NULL FROM DUAL WHERE {IS_READ_ONLY}" if asks_itself else WHICH
-    fetch = partial(asyncio.to_thread, alone.fetch, query, {})
+    fetch = partial(asyncio.to_thread, own_connection.fetch, query, {})
     of_pool = partial(Lane, dsn, hosts=hosts.Hosts(dsn.hosts))
     async with Lane(dsn, only_reads=True) as reader, of_pool() as early, of_pool() as late:
         assert await server_of(reader) == await server_of(reader) == await server_of(early) == await fetch() == OLD

@@ -7,7 +7,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from receiver import App
-from receiver.flows.checks import Checks
+from receiver.flows.checks import JoinChecker
 from receiver.handler.call import Handler
 from receiver.inbox.store import Store
 from receiver.settings import DEFAULT_NAME
@@ -109,7 +109,7 @@ class Flows:
         return event
 
     def checks(self, lane=None):
-        return Checks(lane or self.lane(), QUEUE_ID, lambda: [DEFAULT_NAME])
+        return JoinChecker(lane or self.lane(), QUEUE_ID, lambda: [DEFAULT_NAME])
 
     async def check(self):
         """Let the time of each row's check come, and check them."""

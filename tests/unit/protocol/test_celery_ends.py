@@ -9,14 +9,14 @@ from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import Withdrawn
 from orbit.sdk.usercode.results import text_of
 from receiver.celery.tracer.run import continuation_fields
-from receiver.flows.end import End, Step, result_with
+from receiver.flows.outcome import OutboxStep, TaskOutcome, build_result
 
 TASK_ID = "1" * 32
-WITH_STEP = End(steps=[Step("key", "next", '{"payload":"secret"}', "", 1)])
+WITH_STEP = TaskOutcome(steps=[OutboxStep("key", "next", '{"payload":"secret"}', "", 1)])
 
 
 def result(end, **members):
-    return text_of(result_with(end, TASK_ID, **members), Limits())
+    return text_of(build_result(end, TASK_ID, **members), Limits())
 
 
 @pytest.mark.parametrize(
@@ -36,10 +36,13 @@ def test_only_the_value_or_the_failure_is_shown(members, shown):
     ("text", "status"),
     [
         (result(WITH_STEP, continued=True), "RETRIED"),
-        (result(End(), continued=True), "IGNORED"),
-        (result(End(), **continuation_fields(Withdrawn("CELERY_REQUEUED"))), "REQUEUED"),
-        (result(End(), **continuation_fields(Withdrawn("CELERY_REQUEUED", {"exception": "Reject"}))), "RETRIED"),
-        (result(End(), **continuation_fields(Withdrawn("CELERY_IGNORED"))), "IGNORED"),
+        (result(TaskOutcome(), continued=True), "IGNORED"),
+        (result(TaskOutcome(), **continuation_fields(Withdrawn("CELERY_REQUEUED"))), "REQUEUED"),
+        (
+            result(TaskOutcome(), **continuation_fields(Withdrawn("CELERY_REQUEUED", {"exception": "Reject"}))),
+            "RETRIED",
+        ),
+        (result(TaskOutcome(), **continuation_fields(Withdrawn("CELERY_IGNORED"))), "IGNORED"),
         (result(WITH_STEP, value={"continued": True}), "SUCCEEDED"),
         ('{"continued":true}', "SUCCEEDED"),
     ],

@@ -4,7 +4,7 @@ import pytest
 from celery import Celery
 
 from orbit.sdk import InvalidRequest
-from receiver.celery.messages.conversion import submission
+from receiver.celery.messages.conversion import build_submission
 
 MIB = 1024 * 1024
 app = Celery("size", set_as_current=False)
@@ -20,7 +20,7 @@ def submit(body_bytes, header_bytes=0, property_bytes=0):
         "properties": properties | {"body_encoding": "utf-8", "own": "x" * property_bytes},
         "queue": "celery",
     }
-    return submission(app, message)
+    return build_submission(app, message)
 
 
 @pytest.mark.parametrize("sizes", [(16 * MIB + 1,), (10, 20 * MIB), (10, 0, 20 * MIB), (6 * MIB, 6 * MIB, 6 * MIB)])

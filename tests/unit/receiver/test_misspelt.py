@@ -7,7 +7,7 @@ import pytest
 from celery import Celery, Task
 
 from receiver.app.misspelt import find_ignored
-from receiver.celery.sending.misspelt import ignored_in, warn_of_call
+from receiver.celery.sending.misspelt import find_ignored_options, warn_of_call_options
 from receiver.setup.spelling import SETTINGS
 from tests.support.checkout import ROOT
 
@@ -101,11 +101,11 @@ def test_the_options_that_celery_accepts_in_silence(options, settings, meant):
     def job(self, order):
         pass
 
-    assert all(name in ignored.todo for name, ignored in zip(meant, ignored_in(celery, ()), strict=True))
+    assert all(name in ignored.todo for name, ignored in zip(meant, find_ignored_options(celery, ()), strict=True))
 
 
 def test_a_misspelt_option_of_a_call_is_logged_once(caplog):
     for _ in range(2):
-        warn_of_call("misspelt.job", {"encrypt": True, "transactional": False})
+        warn_of_call_options("misspelt.job", {"encrypt": True, "transactional": False})
     (record,) = caplog.records
     assert "encrypted?" in record.getMessage()

@@ -15,8 +15,8 @@ from sqlalchemy import text
 
 from orbit.protocol.json.values import new_id
 from receiver.celery import on_failure, on_success
-from receiver.celery.messages.conversion import MESSAGE_BYTES
-from receiver.flows.end import End, result_with
+from receiver.celery.messages.conversion import MAX_MESSAGE_BYTES
+from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.handler.router import NoRoute
 from receiver.testing import apply, make_event
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
@@ -129,7 +129,7 @@ async def test_any_text_can_be_an_id(site):
 
 @pytest.mark.long
 async def test_a_value_may_have_the_size_of_a_message(site):
-    most, make = MESSAGE_BYTES - len('""'), site.task(lambda length: "x" * length)
+    most, make = MAX_MESSAGE_BYTES - len('""'), site.task(lambda length: "x" * length)
     assert len(await site.value(make.s(most))) == most
     result = await site.ended(make.s(most + 1))
     assert (await site.state(result.id), site.events[0].state) == ("FAILURE", "FAILED")
@@ -184,7 +184,7 @@ async def test_a_task_can_have_a_backend_of_its_own(site, exactly_once):
 @pytest.mark.parametrize("end", [{"later": [1]}, {"states": [{"id": "a", "state": "NEW", "later": 1}]}, None])
 async def test_an_end_of_an_unknown_form_is_not_stored(site, shop, end):
     task_id = new_id()
-    event = make_event(result_with(End(), task_id) | {"end": end}, task_id=task_id, handler=site.echo.name)
+    event = make_event(build_result(TaskOutcome(), task_id) | {"end": end}, task_id=task_id, handler=site.echo.name)
     await site.run()
     with pytest.raises(NoRoute):
         await apply(site.app, event, dsn=shop.dsn)

@@ -6,7 +6,12 @@ from celery import Celery
 from orbit.protocol.http.due import DueCount, DueTasks
 from orbit.sdk import InvalidConfiguration
 from receiver.celery import app_of
-from receiver.celery.messages.conversion import ANNOUNCE, ANY_WORKER, PAYLOAD_VERSION, backend_version_of
+from receiver.celery.messages.conversion import (
+    ANNOUNCE_HANDLER,
+    ANY_WORKER_VERSION,
+    PAYLOAD_VERSION,
+    backend_version_of,
+)
 from receiver.observe.waiting import count_waiting
 
 LONGEST = "q" * 58
@@ -22,15 +27,18 @@ def app_with(queues, backend="receiver.celery:Backend"):
 def test_a_worker_takes_the_announcements_of_its_queue_and_the_tasks_of_all_chords(queue):
     app = app_with(QUEUES)
     app.queues = queue
-    taken = {one.handler_version for one in app.taken() if one.handler == ANNOUNCE}
-    assert taken & {ANY_WORKER, *map(backend_version_of, QUEUES)} == {ANY_WORKER, backend_version_of(queue)}
+    taken = {one.handler_version for one in app.taken() if one.handler == ANNOUNCE_HANDLER}
+    assert taken & {ANY_WORKER_VERSION, *map(backend_version_of, QUEUES)} == {
+        ANY_WORKER_VERSION,
+        backend_version_of(queue),
+    }
 
 
 async def test_an_announcement_counts_as_waiting_in_its_queue_and_a_chords_task_in_none():
     class Orbit:
         async def count_due_tasks(self):
-            counts = {backend_version_of("mail"): 3, ANY_WORKER: 5}
-            kind = {"handler": ANNOUNCE, "payload_version": PAYLOAD_VERSION}
+            counts = {backend_version_of("mail"): 3, ANY_WORKER_VERSION: 5}
+            kind = {"handler": ANNOUNCE_HANDLER, "payload_version": PAYLOAD_VERSION}
             return DueTasks(kinds=[DueCount(handler_version=one, count=counts[one], **kind) for one in counts])
 
     assert await count_waiting(Orbit(), app_with(["celery", "mail"])) == {"celery": 0, "mail": 3}

@@ -6,7 +6,7 @@ import pytest
 
 from receiver.celery import app_of
 from receiver.celery.messages import large
-from receiver.celery.messages.conversion import announcement
+from receiver.celery.messages.conversion import build_announcement
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.testing import apply, make_event, run_tasks
@@ -35,10 +35,10 @@ def test_a_replay_without_the_message_counts_as_the_same_announcement():
     def digest_of(message):
         token = ORIGIN.set(Origin("flows.echo", "event"))
         try:
-            return announcement(message, state="NEEDS_REVIEW", key="lost").options["labels"][DIGEST_LABEL]
+            return build_announcement(message, state="NEEDS_REVIEW", key="lost").options["labels"][DIGEST_LABEL]
         finally:
             ORIGIN.reset(token)
 
-    lost = large.without_body({"headers": {"task": "flows.echo", "id": "lost"}, "queue": "celery"})
+    lost = large.placeholder_message({"headers": {"task": "flows.echo", "id": "lost"}, "queue": "celery"})
     whole = lost | {"body": "[[1], {}, {}]", "content-type": "application/json", "content-encoding": "utf-8"}
     assert digest_of(lost) == digest_of(whole)

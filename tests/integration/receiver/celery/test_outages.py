@@ -23,9 +23,9 @@ def pauses_until_the_error(monkeypatch, dsn):
 
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
     with waiting(Waiter(pause)), pytest.raises(OperationalError):
-        outages.call(DSNConnections().send, {}, OperationalError)
+        outages.call_with_retries(DSNConnections().send, {}, OperationalError)
     with pytest.raises(OperationalError):  # outside of a task, there is no further pause
-        outages.call(DSNConnections().send, {}, OperationalError)
+        outages.call_with_retries(DSNConnections().send, {}, OperationalError)
     return len(pauses)
 
 

@@ -10,7 +10,7 @@ from celery import Celery, Task
 from orbit.sdk import InvalidConfiguration
 from receiver import Router
 from receiver.celery import app_of, joining
-from receiver.celery.sending.transactional import advice
+from receiver.celery.sending.transactional import find_lock_warnings
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import DEADLINE_S
@@ -129,8 +129,8 @@ def test_the_advice_names_the_tasks_of_celery_once_and_celery_singleton_without_
             "namesake": {"base": type("Singleton", (Task,), {"__module__": "shop"})},
         }.items():
             app.task(name=name, shared=False, **options)(nothing)
-        ((what, todo),) = advice(app)
+        ((what, todo),) = find_lock_warnings(app)
         assert [name for name in sorted(app.tasks) if name in what] == ["derived", "once"]
         assert "transactional=False" in todo
         app.conf.broker_transport_options = {"transactional": False}
-        assert list(advice(app)) == []
+        assert list(find_lock_warnings(app)) == []

@@ -15,7 +15,7 @@ from kombu import serialization
 from kombu.exceptions import ContentDisallowed
 
 from receiver.celery.messages import values
-from receiver.celery.messages.conversion import announcement
+from receiver.celery.messages.conversion import build_announcement
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.testing import run_tasks
@@ -123,16 +123,16 @@ def conf(**given):
 
 
 def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
-    end = values.end_with(PAIRS, conf(accept_content=BOTH), ["json"], is_stored=True, is_passed_on=False)
-    assert values.value_in(end, conf(accept_content=BOTH)) == PAIRS
-    assert values.value_in(end, conf(accept_content=["json"])) == {"7": [1, 2]}
+    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["json"], is_stored=True, is_passed_on=False)
+    assert values.decode_return_value(end, conf(accept_content=BOTH)) == PAIRS
+    assert values.decode_return_value(end, conf(accept_content=["json"])) == {"7": [1, 2]}
 
 
 def test_a_pickle_is_only_read_if_a_setting_names_it():
     pickled = {"type": "application/x-python-serialize", "encoding": "binary", "value": b64encode(pickle.dumps(1))}
-    assert values.value_in(pickled, conf(result_serializer="pickle", accept_content=["json"])) == 1
+    assert values.decode_return_value(pickled, conf(result_serializer="pickle", accept_content=["json"])) == 1
     with pytest.raises(ContentDisallowed):
-        values.value_in(pickled, conf(accept_content=["json"]))
+        values.decode_return_value(pickled, conf(accept_content=["json"]))
 
 
 def test_an_older_release_finds_its_own_form_and_a_replay_its_digest():
@@ -145,11 +145,11 @@ def test_an_older_release_finds_its_own_form_and_a_replay_its_digest():
         "queue": "celery",
     }
     older = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
-    end = values.end_with(PAIRS, conf(accept_content=BOTH), ["pickle"], is_stored=True, is_passed_on=True)
+    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["pickle"], is_stored=True, is_passed_on=True)
     assert end.items() > older.items()
 
     def digest(end):
         ORIGIN.set(Origin("a reader", "an event"))
-        return announcement(message, **end).options["labels"][DIGEST_LABEL]
+        return build_announcement(message, **end).options["labels"][DIGEST_LABEL]
 
     assert Context().run(digest, end) == Context().run(digest, older)

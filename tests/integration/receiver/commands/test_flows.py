@@ -7,7 +7,7 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.flows.reading import Flows
+from receiver.flows.reading import FlowReader
 from receiver.records.joins.states import COLUMNS
 from receiver.testing import run_tasks
 from tests.support.receiver.library import engine_of
@@ -207,7 +207,7 @@ async def test_reading_stays_bounded_with_100_000_joins(desk, receiver):
             status = Statement("SHOW SESSION STATUS WHERE Variable_name RLIKE '^Handler_read'")
             return sum(int(value) for _, value in await lane.read(lambda tx: tx.fetch(status), budget_s=10))
 
-        flows, before = Flows(lane, "0" * 32), await rows_read()
+        flows, before = FlowReader(lane, "0" * 32), await rows_read()
         found = await flows.overview()
         between = await rows_read()
         assert (found.waiting, len(found.held), await flows.find("nothing")) == (1000, 1000, None)

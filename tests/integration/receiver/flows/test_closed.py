@@ -3,7 +3,7 @@
 
 import itertools
 
-from receiver.flows.end import Member
+from receiver.flows.outcome import MemberReport
 from tests.integration.receiver.flows.test_races import chord, ending
 from tests.support.receiver.joins import flows  # noqa: F401 - a fixture
 
@@ -12,7 +12,11 @@ async def test_a_chord_that_has_sent_its_callback_leaves_no_blocked_row(flows):
     lane = flows.lane()
     for order in itertools.permutations(range(3)):
         name = "".join(map(str, order))
-        events = [ending(chords=[chord(name, 1)]), ending(members=[Member(name, "a", True)]), ending(closed=[name])]
+        events = [
+            ending(chords=[chord(name, 1)]),
+            ending(members=[MemberReport(name, "a", True)]),
+            ending(closed=[name]),
+        ]
         for number in order:
             await flows.store(events[number], lane=lane)
         assert await flows.state(name) == ("waiting", "closed"), order

@@ -17,7 +17,7 @@ from receiver.inbox.store import Store
 from receiver.outbox.revoked import Lookup, Revoked
 from receiver.records.access import LONG_AGO, Rows
 from receiver.records.joins import lookups
-from receiver.records.joins.states import id_of_after
+from receiver.records.joins.states import after_join_id
 from receiver.records.outbox import blocked, claims
 from receiver.records.outbox.inserts import query_for_keys
 from receiver.records.revocations.rows import make_target
@@ -99,7 +99,7 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
         await flows.end(key_of(1), task_id=new_id(), retry_of=key_of(1))
         about = {"key": key_of(2), "queue_id": QUEUE_ID}
         await lane.run(partial(repairs.note_discarded_result, task_id=key_of(2), **about), budget_s=30)
-        await lane.run(partial(repairs.hurry, **about), budget_s=30)
+        await lane.run(partial(repairs.make_checks_due, **about), budget_s=30)
         await lane.read(partial(claims.poll, queue_id=QUEUE_ID), budget_s=30)
     assert reads[10_000] < 12 * reads[1000]
     assert reads["round"] < 5000
@@ -132,13 +132,13 @@ async def test_the_search_for_stalled_flows_reads_no_more_than_it_asks_for(flows
     await flows.joined(*(task(f"open-{number}", *map(key_of, range(number, 200))) for number in range(10)))
     await flows.sql("ANALYZE TABLE receiver_outbox, receiver_joins, receiver_members, receiver_task_views")
     keys = [f"open-{number}" for number in range(10)]
-    ids = [id_of_after(key, QUEUE_ID) for key in keys]
+    ids = [after_join_id(key, QUEUE_ID) for key in keys]
     rows = Rows(flows.lane(), {"queue_id": QUEUE_ID}, budget_s=30)
     for statement, values, expected in (
-        (lookups.OLDEST, {"state": "waiting", "most": 10}, 10),
+        (lookups.OLDEST_IN_STATE, {"state": "waiting", "most": 10}, 10),
         (lookups.BY_ID, {"ids": ids}, 10),
         (lookups.BY_KEY, {"state": "waiting", "keys": keys}, 10),
-        (lookups.AWAITED, {"ids": ids, "names": [DEFAULT_NAME]}, 10),
+        (lookups.FIRST_PENDING_MEMBERS, {"ids": ids, "names": [DEFAULT_NAME]}, 10),
         (lookups.HAS_POSITION, {"id": ids[0], "run": 1, "position": 199}, 0),
         (lookups.HAS_ENDED, {"id": ids[0], "run": 1, "member": key_of(0)}, 0),
         (blocked.LIVE_KEYS, {"since": LONG_AGO, "most": 10}, 10),

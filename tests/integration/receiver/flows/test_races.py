@@ -12,7 +12,7 @@ from orbit.mysql.errors import CommitUnconfirmed
 from orbit.protocol.json.values import new_id
 from receiver import App
 from receiver.flows.decision import failure_key
-from receiver.flows.end import Chord, End, Member, result_with, step_of
+from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
 from receiver.handler.mistakes import Mistakes
 from receiver.outbox.request import row_of
 from receiver.outbox.revoked import Lookup, Revoked
@@ -28,13 +28,13 @@ from toxiproxy.mysql.proxy import MySQLProxy
 def ending(**parts):
     """Return the result of a Celery task with this end."""
     task_id = new_id()
-    return make_event(result_with(End(**parts), task_id), task_id=task_id, handler=step.name)
+    return make_event(build_result(TaskOutcome(**parts), task_id), task_id=task_id, handler=step.name)
 
 
 def chord(name, size=2):
     """Return a chord whose blocked row has its name as the key."""
-    made = step_of(row_of(step.name, "", name, {"queue_id": QUEUE_ID}) | {"head_start_s": -(10**9)})
-    return Chord(name, made, size)
+    made = step_from_row(row_of(step.name, "", name, {"queue_id": QUEUE_ID}) | {"head_start_s": -(10**9)})
+    return NewChord(name, made, size)
 
 
 class After:
@@ -52,7 +52,7 @@ class OfChord:
         self.begin = partial(flows.store, ending(chords=[chord("last")]))
 
     async def member(self, key, state="SUCCEEDED", **_):
-        return ending(members=[Member("last", key, state == "SUCCEEDED")])
+        return ending(members=[MemberReport("last", key, state == "SUCCEEDED")])
 
 
 @pytest.fixture(params=[After, OfChord])
@@ -124,7 +124,7 @@ async def test_two_processes_make_one_join(flows):
 
 
 async def test_a_member_that_ends_while_its_chord_is_written_counts(flows):
-    begin, member = ending(chords=[chord("last", 1)]), ending(members=[Member("last", "a", True)])
+    begin, member = ending(chords=[chord("last", 1)]), ending(members=[MemberReport("last", "a", True)])
     async with flows.before_commit(lambda lane: flows.store(begin, lane=lane)) as group:
         group.create_task(flows.store(member))
         await flows.bench.until_waiting(1)
@@ -135,7 +135,7 @@ async def test_a_chord_is_released_in_any_order_of_a_replay_and_never_early(flow
     lane = flows.lane()
     for order in itertools.permutations(range(3)):
         name = "".join(map(str, order))
-        events = [ending(chords=[chord(name)]), *(ending(members=[Member(name, one, True)]) for one in "ab")]
+        events = [ending(chords=[chord(name)]), *(ending(members=[MemberReport(name, one, True)]) for one in "ab")]
         for number in order:
             waiting = "SELECT 1 FROM receiver_outbox WHERE operation_key = %s AND state <> 'blocked'"
             assert not await flows.sql(waiting, name)
@@ -144,13 +144,13 @@ async def test_a_chord_is_released_in_any_order_of_a_replay_and_never_early(flow
 
 
 async def test_a_failed_chord_is_announced_once_and_a_repair_releases_it(flows):
-    await flows.store(ending(chords=[chord("last")], members=[Member("last", "a", False)]))
+    await flows.store(ending(chords=[chord("last")], members=[MemberReport("last", "a", False)]))
     assert await flows.state("last") == HELD
-    await flows.store(ending(members=[Member("last", "b", True)]))
+    await flows.store(ending(members=[MemberReport("last", "b", True)]))
     await flows.submit(failure_key("last"))
-    await flows.store(ending(members=[Member("last", "a", False)]))
+    await flows.store(ending(members=[MemberReport("last", "a", False)]))
     assert (await flows.state("last"))[1] == "failed"
-    await flows.store(ending(members=[Member("last", "a", True)]))
+    await flows.store(ending(members=[MemberReport("last", "a", True)]))
     assert [await flows.state(key) for key in ("last", failure_key("last"))] == [RELEASED, ("submitted", None)]
 
 
@@ -186,11 +186,11 @@ async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_
 
 async def test_results_that_begin_each_others_chords_do_not_deadlock(flows):
     """A third transaction holds one join, so that each of the two has taken all locks that it can."""
-    await flows.store(ending(members=[Member(name, "a", True) for name in "xy"]))
+    await flows.store(ending(members=[MemberReport(name, "a", True) for name in "xy"]))
     first, second = (
-        ending(chords=[chord(one)], members=[Member(other, "b", True)]) for one, other in ("xy", "yx")
+        ending(chords=[chord(one)], members=[MemberReport(other, "b", True)]) for one, other in ("xy", "yx")
     )  # fmt: skip
-    holder = ending(members=[Member("x", "a", True)])
+    holder = ending(members=[MemberReport("x", "a", True)])
     async with flows.before_commit(lambda lane: flows.store(holder, lane=lane)) as group:
         for count, event in enumerate((first, second), 1):
             group.create_task(flows.store(event))

@@ -5,7 +5,7 @@ Asking this module for a name makes that mistake.
 
 from receiver.flows import joins
 from receiver.flows.decision import next_state
-from receiver.records.joins.states import State
+from receiver.records.joins.states import JoinState
 from tests.support.chaos.flows.app import celery
 
 
@@ -16,7 +16,7 @@ def _releases_early(join, added=()):
 
 def _ignores_repairs(join, added=()):
     """A member's failure is final."""
-    return State(join.state) if join.state in {State.HELD, State.FAILED} else next_state(join, added)
+    return JoinState(join.state) if join.state in {JoinState.HELD, JoinState.FAILED} else next_state(join, added)
 
 
 _MISTAKES = {"releases_early": _releases_early, "ignores_repairs": _ignores_repairs}

@@ -18,7 +18,7 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import InvalidRequest
 from receiver.celery.running.announcing import CHORD_INCOMPLETE
-from receiver.records.joins.states import join_id_of
+from receiver.records.joins.states import chord_join_id
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations
 from tests.support.chaos.flows.faults import CATALOGUE, EVERY_S
@@ -237,6 +237,6 @@ async def _named_by_status(world: FlowsWorld) -> set[str]:
     (status,) = (await ran.one("status", "--json", variables=world.variables)).objects
     flows = status.get("flows", [])
     members = await sql(world.receiver_dsn, "SELECT join_id, member_id FROM receiver_members")
-    chords = {join_id_of(one["chord"]) for one in flows if "chord" in one}
+    chords = {chord_join_id(one["chord"]) for one in flows if "chord" in one}
     steps = [one["key"] for one in flows if "chord" not in one] + [name for join, name in members if join in chords]
     return {flow_of(name).name for name in steps}

@@ -9,9 +9,9 @@ from celery import Celery
 from sqlalchemy import URL, make_url
 
 from orbit.mysql.dsn import DSN
-from receiver.celery.apps import TRANSPORT, has_transport
-from receiver.celery.database import from_celery
-from receiver.celery.sending.misspelt import ignored_in
+from receiver.celery.apps import TRANSPORT, uses_our_transport
+from receiver.celery.database import dsn_variable_from_celery
+from receiver.celery.sending.misspelt import find_ignored_options
 from receiver.celery.worker.tasks import TaskRegistrar
 from receiver.config.url import dsn_of_url
 from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS
@@ -77,50 +77,50 @@ def test_options_mean_what_they_mean_to_the_driver(url, dsn):
 def test_what_cannot_be_honoured_is_refused_without_the_password(make_app, url, reason):
     make_app("shop", receiver_database_url=url)
     with pytest.raises(SETTINGS_ERRORS, match=f"^receiver_database_url: .*{reason}") as raised:
-        from_celery({})
+        dsn_variable_from_celery({})
     assert "hunter2" not in f"{raised.value} {raised.value.__context__}"
 
 
 def test_the_variable_can_give_another_account_but_not_another_database(make_app):
     make_app("shop", "CELERY", CELERY_RECEIVER_DATABASE_URL=SHOP)
-    assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
-    assert from_celery({DSN_VARIABLE: "mysql://owner@db/shop"}) == {}
+    assert dsn_variable_from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
+    assert dsn_variable_from_celery({DSN_VARIABLE: "mysql://owner@db/shop"}) == {}
     with pytest.raises(SETTINGS_ERRORS, match="is not the database in Celery's setting"):
-        from_celery({DSN_VARIABLE: "mysql://shop@db/other"})
+        dsn_variable_from_celery({DSN_VARIABLE: "mysql://shop@db/other"})
 
 
 @pytest.mark.parametrize("url", [SHOP, f"{SHOP}?charset=utf8mb4"])
 @pytest.mark.parametrize("padded", ["{}\n", "{}\r\n", " {} "])
 def test_white_space_around_a_url_is_stripped(make_app, url, padded):
     make_app("shop", receiver_database_url=padded.format(url))
-    assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(url)}
+    assert dsn_variable_from_celery({}) == {DSN_VARIABLE: dsn_of_url(url)}
 
 
 @pytest.mark.parametrize("others", [{"broker_transport": "memory"}, {"BROKER_TRANSPORT": "memory"}], ids=["new", "old"])
 def test_the_prefixed_name_needs_no_namespace(make_app, others):
     """Flask-CeleryExt passes Flask's whole configuration, and only translates the names that it knows."""
     app = make_app("shop", CELERY_RECEIVER_DATABASE_URL=SHOP, **others)
-    assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
-    assert not [ignored for ignored in ignored_in(app, ()) if "DATABASE" in ignored.reason]
+    assert dsn_variable_from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
+    assert not [ignored for ignored in find_ignored_options(app, ()) if "DATABASE" in ignored.reason]
     assert "hunter2" not in app.conf.humanize()
 
 
 @pytest.mark.parametrize(("namespace", "is_read"), [(None, False), ("CELERY", True)])
 def test_transport_options_that_celery_does_not_read_are_reported(make_app, namespace, is_read):
     app = make_app("shop", namespace, CELERY_BROKER_TRANSPORT_OPTIONS={"transactional": False})
-    assert any("TRANSPORT_OPTIONS" in ignored.reason for ignored in ignored_in(app, ())) != is_read
+    assert any("TRANSPORT_OPTIONS" in ignored.reason for ignored in find_ignored_options(app, ())) != is_read
 
 
 def test_a_transport_that_celery_does_not_read_is_refused_with_a_name_that_it_reads(make_app):
     settings = {"BROKER_URL": "memory://", "CELERY_BROKER_TRANSPORT": TRANSPORT}
     with pytest.raises(SETTINGS_ERRORS, match="name it BROKER_TRANSPORT"):
         TaskRegistrar(SimpleNamespace(celery=make_app("shop", **settings)))
-    assert has_transport(make_app("shop", **settings, BROKER_TRANSPORT=TRANSPORT))
+    assert uses_our_transport(make_app("shop", **settings, BROKER_TRANSPORT=TRANSPORT))
 
 
 def test_a_blank_url_is_not_set(make_app):
     make_app("shop", receiver_database_url="\n")
-    assert from_celery({}) == {}
+    assert dsn_variable_from_celery({}) == {}
 
 
 def test_the_apps_of_a_process_must_agree(make_app):
@@ -128,13 +128,13 @@ def test_the_apps_of_a_process_must_agree(make_app):
     make_app("mail", receiver_database_url=SHOP.replace("pymysql", "aiomysql"))
     other = make_app("other", receiver_database_url=f"{SHOP}2")
     with pytest.raises(SETTINGS_ERRORS, match=r"differs between the Celery apps .*other"):
-        from_celery({})
+        dsn_variable_from_celery({})
     other.close()
-    assert from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
+    assert dsn_variable_from_celery({}) == {DSN_VARIABLE: dsn_of_url(SHOP)}
 
 
 def test_the_setting_is_known_and_its_password_is_hidden(make_app):
     app = make_app("shop", receiver_database_url=SHOP, result_backend="receiver.celery:Backend")
-    assert not [ignored for ignored in ignored_in(app, ()) if "database" in ignored.reason]
+    assert not [ignored for ignored in find_ignored_options(app, ()) if "database" in ignored.reason]
     assert "hunter2" not in app.conf.humanize()
     assert b"hunter2" not in pickle.dumps([app.AsyncResult("a"), app.GroupResult("b", []), app.signature("c")])

@@ -119,20 +119,22 @@ async def test_large_progress_goes_soon_after_it_was_replaced(results):
 
 async def test_a_message_that_was_written_beforehand_waits_for_its_task(results, variables):
     await results.run(text.s(MIB) | length_of.s())
-    rows = await results.sql("SELECT operation_key FROM receiver_outbox WHERE handler = %s", large.LARGE)
+    rows = await results.sql("SELECT operation_key FROM receiver_outbox WHERE handler = %s", large.LARGE_HANDLER)
     async with OrbitClient.from_environment(variables) as client:
         leftovers = Leftovers(client, results.lane, results.commit)
 
         async def is_left():
             await leftovers.date_bodies()
-            await results.sql("UPDATE receiver_outbox SET operation_key = 'away' WHERE handler = %s", large.LARGE)
+            await results.sql(
+                "UPDATE receiver_outbox SET operation_key = 'away' WHERE handler = %s", large.LARGE_HANDLER
+            )
             await leftovers.remove_bodies(await Outbox(results.lane, "").now())
             return bool(await results.sql("SELECT 1 FROM receiver_bodies"))
 
         back = "UPDATE receiver_outbox SET operation_key = %s WHERE handler = %s"
-        await results.sql(back, "not yet", large.LARGE)
+        await results.sql(back, "not yet", large.LARGE_HANDLER)
         assert await is_left()
-        await results.sql(back, rows[0]["operation_key"], large.LARGE)
+        await results.sql(back, rows[0]["operation_key"], large.LARGE_HANDLER)
         assert not await is_left()
 
 

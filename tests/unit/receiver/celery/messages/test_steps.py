@@ -4,21 +4,21 @@ from receiver.celery.messages import steps
 from receiver.outbox.keys import derived_key
 
 
-def run(celery_id, key, message=None, *, foretold=("next",)):
+def run(celery_id, key, message=None, *, step_ids=("next",)):
     lineage = steps.lineage_of(message or {}, key)
-    return steps.Steps({"id": celery_id}, lineage, f"task for {key}", frozenset(foretold))
+    return steps.StepTracker({"id": celery_id}, lineage, f"task for {key}", frozenset(step_ids))
 
 
 def test_a_retry_sends_the_same_step_as_its_task():
     task = run("a", "first")
-    retry = run("a", task.key_of("a", "celery"), task.inheritance_for({"id": "a", "retries": 1}))
+    retry = run("a", task.key_of("a", "celery"), task.inherited_fields({"id": "a", "retries": 1}))
     assert retry.key_of("next", "celery") == task.key_of("next", "celery")
 
 
 def test_the_tasks_of_a_replacement_share_only_the_step_with_the_replaced_id():
     task = run("a", "first")
     left, right = (
-        run(name, name, task.inheritance_for({"id": name, steps.NESTING: 1}), foretold=("a", "link"))
+        run(name, name, task.inherited_fields({"id": name, steps.NESTING_HEADER: 1}), step_ids=("a", "link"))
         for name in ("left", "right")
     )
     assert left.key_of("a", "celery") == right.key_of("a", "celery") == derived_key("step of first\na\ncelery\n1")

@@ -8,11 +8,11 @@ import pytest
 from msgspec import Raw
 
 from orbit.protocol.json.values import new_id
-from receiver.celery.messages.conversion import ANY_WORKER, PAYLOAD_VERSION, STORED, Submission
+from receiver.celery.messages.conversion import ANY_WORKER_VERSION, PAYLOAD_VERSION, REFERENCE_FIELD, Submission
 from receiver.celery.results import packing
 from receiver.celery.sending import writing
-from receiver.celery.sending.collecting import Collector, Sent
-from receiver.flows.end import Member, State
+from receiver.celery.sending.collecting import CollectedTask, OutcomeCollector
+from receiver.flows.outcome import BackendState, MemberReport
 from receiver.records.results import rows as results
 
 HEADERS = {"task": "work", "id": "own"}
@@ -22,7 +22,7 @@ KIB = 1024
 def sent(body, chord=None):
     message = {"headers": {"task": "step", "id": new_id()}, "queue": "celery", "body": body}
     task = Submission("step", Raw(json.dumps(message).encode()), new_id(), {"payload_version": PAYLOAD_VERSION})
-    return Sent(task, writing.rows_of(task), is_successor=False, chord=chord)
+    return CollectedTask(task, writing.build_rows(task), is_successor=False, chord=chord)
 
 
 def random_end(chance):
@@ -30,10 +30,10 @@ def random_end(chance):
         """Quotes and backslashes grow with each level of JSON."""
         return chance.choice(['"', "\\", "x"]) * int(2 ** chance.uniform(0, 19))
 
-    collector = Collector(new_id(), "own", closed=["closed"])
+    collector = OutcomeCollector(new_id(), "own", closed=["closed"])
     for name in ["own", *map(str, range(chance.choice([0, 1, 5])))]:
-        collector.states[name] = State(name, "SUCCESS", "{" + text(), 1)
-        collector.members.append(Member("chord", name, succeeded=True))
+        collector.states[name] = BackendState(name, "SUCCESS", "{" + text(), 1)
+        collector.members.append(MemberReport("chord", name, succeeded=True))
     for number in range(chance.choice([0, 1, 2, 8])):
         collector.sent.append(sent(text(), chance.choice([None, None, f"chord-{number}"])))
     return collector
@@ -47,9 +47,11 @@ def unpacked(packed, seen=lambda level, ends, chord: None):
 
     def message_of(step):
         message = json.loads(step.request)["payload"]
-        if STORED not in message:
+        if REFERENCE_FIELD not in message:
             return message
-        return json.loads("".join(row["content"] for row in rows if row.get("sha256") == message[STORED]["sha256"]))
+        return json.loads(
+            "".join(row["content"] for row in rows if row.get("sha256") == message[REFERENCE_FIELD]["sha256"])
+        )
 
     while ends:
         carried, levels = [], levels + 1
@@ -60,7 +62,7 @@ def unpacked(packed, seen=lambda level, ends, chord: None):
                 found["state", state.id, whole or state.content] += 1
             found.update(("member", member.id) for member in end.members)
             for chord, step in [*((one.id, one.step) for one in end.chords), *((None, one) for one in end.steps)]:
-                if (message := message_of(step))["queue"] == ANY_WORKER:
+                if (message := message_of(step))["queue"] == ANY_WORKER_VERSION:
                     carried.append(packing.unpack_carried_part(message["end"]))
                 else:
                     found["step", step.key, chord, message["body"]] += 1
@@ -93,7 +95,7 @@ def test_an_end_fits_and_loses_nothing(seed):
 @pytest.mark.parametrize("room", [1800, 0])
 def test_carriers_can_need_a_carrier(room):
     """Packing also comes to an end if nothing can fit."""
-    collector = Collector(new_id(), "own", sent=[sent("x" * 50 * KIB) for _ in range(20)])
+    collector = OutcomeCollector(new_id(), "own", sent=[sent("x" * 50 * KIB) for _ in range(20)])
     found, levels = unpacked(packing.pack(collector, HEADERS, room))
     assert (found == contents_of(collector), levels >= 2) == (True, True)
 
@@ -102,7 +104,9 @@ def test_carriers_can_need_a_carrier(room):
 def test_no_member_can_be_sent_before_its_chord(chords):
     """Carriers of one level arrive in any order."""
     members = [sent("x" * 50 * KIB) for _ in range(20)]
-    collector = Collector(new_id(), "own", sent=[*(sent("x" * 50 * KIB, str(one)) for one in range(chords)), *members])
+    collector = OutcomeCollector(
+        new_id(), "own", sent=[*(sent("x" * 50 * KIB, str(one)) for one in range(chords)), *members]
+    )
     places = {True: [], False: []}
     packed = packing.pack(collector, HEADERS, packing.AVAILABLE_BYTES)
     found, _ = unpacked(packed, lambda level, ends, chord: places[chord is not None].append((level, ends)))

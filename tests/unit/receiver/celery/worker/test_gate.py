@@ -8,19 +8,25 @@ from orbit.protocol.limits import Limits
 from orbit.sdk.usercode.results import text_of
 from receiver import App
 from receiver.app import exactly_once
-from receiver.celery.messages.conversion import ANNOUNCE, CARRIER, LARGE, LARGE_ANNOUNCE, PAYLOAD_VERSION
+from receiver.celery.messages.conversion import (
+    ANNOUNCE_HANDLER,
+    LARGE_ANNOUNCE_HANDLER,
+    LARGE_HANDLER,
+    OTHER_QUEUE_HANDLER,
+    PAYLOAD_VERSION,
+)
 from receiver.celery.worker.gate import CeleryGate
-from receiver.flows.end import Chord, End, Member, State, Step, result_with
+from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, build_result
 
 TASK_ID = "7" * 32
-STATES = [State("id", "SUCCESS", "1", 60)]
-STEP = Step("key", "next", "{}", "0" * 64, 0)
+STATES = [BackendState("id", "SUCCESS", "1", 60)]
+STEP = OutboxStep("key", "next", "{}", "0" * 64, 0)
 
 
 @pytest.fixture
 def gate():
     app = App()
-    for name in ("with_function", CARRIER, LARGE):
+    for name in ("with_function", OTHER_QUEUE_HANDLER, LARGE_HANDLER):
         app.on(name)(lambda tx, event: None)
     made = CeleryGate(app)
     made.has_blocked = lambda: True
@@ -32,23 +38,28 @@ def may_wait(gate, result=None, *, name="plain", handler=None, version=PAYLOAD_V
     return gate.may_wait(task, text_of(result, Limits()))
 
 
-@pytest.mark.parametrize("handler", [None, CARRIER, LARGE])
+@pytest.mark.parametrize("handler", [None, OTHER_QUEUE_HANDLER, LARGE_HANDLER])
 def test_the_function_of_the_task_itself_decides_also_behind_a_shared_handler(gate, handler):
     assert may_wait(gate, handler=handler)
     assert not may_wait(gate, handler=handler, name="with_function")
 
 
 def test_a_value_for_the_result_backend_may_wait(gate):
-    assert may_wait(gate, result_with(End(states=STATES), TASK_ID, value=1))
+    assert may_wait(gate, build_result(TaskOutcome(states=STATES), TASK_ID, value=1))
 
 
 @pytest.mark.parametrize(
     "follows",
-    [{"steps": [STEP]}, {"members": [Member("chord", "id", True)]}, {"chords": [Chord("c", STEP)]}, {"closed": ["c"]}],
+    [
+        {"steps": [STEP]},
+        {"members": [MemberReport("chord", "id", True)]},
+        {"chords": [NewChord("c", STEP)]},
+        {"closed": ["c"]},
+    ],
     ids=lambda follows: next(iter(follows)),
 )
 def test_an_end_from_which_more_follows_is_urgent(gate, follows):
-    assert not may_wait(gate, result_with(End(states=STATES, **follows), TASK_ID))
+    assert not may_wait(gate, build_result(TaskOutcome(states=STATES, **follows), TASK_ID))
 
 
 @pytest.mark.parametrize("versions", exactly_once.CELERY_BODIES)
@@ -56,9 +67,9 @@ def test_a_body_is_urgent(gate, versions):
     assert not may_wait(gate, exactly_once.hand_back(TASK_ID, versions, {"headers": {}}))
 
 
-@pytest.mark.parametrize("handler", [ANNOUNCE, LARGE_ANNOUNCE])
+@pytest.mark.parametrize("handler", [ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER])
 def test_an_announcement_or_a_part_of_an_end_is_urgent_if_it_brings_anything(gate, handler):
-    assert not may_wait(gate, result_with(End(states=STATES), TASK_ID), handler=handler)
+    assert not may_wait(gate, build_result(TaskOutcome(states=STATES), TASK_ID), handler=handler)
     assert may_wait(gate, handler=handler)
 
 

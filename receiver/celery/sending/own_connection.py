@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 
 
-def own_connections() -> OwnConnections:
+def get_pool() -> OwnConnections:
     """Return the pool of this process, which by itself never waits for the end of an outage. Raises SettingsError."""
     if is_django_app_configured():
         from receiver.django.sending import DjangoConnections
@@ -40,13 +40,13 @@ def commit(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
     """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
     # In an empty context, because a result function may not write through another connection, and this one is meant.
     with _for_backend() if row is None else nullcontext():
-        outages.call(Context().run, lambda: own_connections().send(row, OperationalError, before))
+        outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 
 def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
     """Return the committed rows of a query. Raises kombu's OperationalError."""
     with _for_backend():
-        return outages.call(lambda: own_connections().fetch(query, values, OperationalError))
+        return outages.call_with_retries(lambda: get_pool().fetch(query, values, OperationalError))
 
 
 @contextmanager

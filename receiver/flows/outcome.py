@@ -37,7 +37,7 @@ class _Part(Struct, omit_defaults=True, forbid_unknown_fields=True):
     pass
 
 
-class State(_Part):
+class BackendState(_Part):
     """A row of the result backend. It is visible for `expires_s`; with 0, only its chord reads it.
 
     A state is `secondhand` unless a run of that task has come to it. Such a state never replaces a success.
@@ -50,7 +50,7 @@ class State(_Part):
     secondhand: bool = False
 
 
-class Member(_Part):
+class MemberReport(_Part):
     """The end of a chord's member. `chord` is the id of its group."""
 
     chord: Id
@@ -60,7 +60,7 @@ class Member(_Part):
     secondhand: bool = False
 
 
-class Step(_Part):
+class OutboxStep(_Part):
     """A row of the outbox. One with a `reason` is set aside; see `receiver.records.outbox.replayed`."""
 
     key: Id
@@ -72,47 +72,47 @@ class Step(_Part):
     reason: Annotated[str, Meta(max_length=500)] | None = None
 
 
-class Chord(_Part):
+class NewChord(_Part):
     """A chord that begins. Its `step` is blocked until its members have ended."""
 
     id: Id
-    step: Step
+    step: OutboxStep
     size: Count | None = None
 
 
-class End(_Part):
+class TaskOutcome(_Part):
     """All that follows. `closed` names the chords whose callbacks it sends, which then need their values no more.
 
     The time orders the states of one id. It is that of the result, unless the end is about an earlier one.
     """
 
-    states: list[State] = field(default_factory=list)
-    members: list[Member] = field(default_factory=list)
-    steps: list[Step] = field(default_factory=list)
-    chords: list[Chord] = field(default_factory=list)
+    states: list[BackendState] = field(default_factory=list)
+    members: list[MemberReport] = field(default_factory=list)
+    steps: list[OutboxStep] = field(default_factory=list)
+    chords: list[NewChord] = field(default_factory=list)
     closed: list[Id] = field(default_factory=list)
     at: datetime | None = None
 
 
-class Carried(Struct):
+class ResultWithOutcome(Struct):
     """A result with an end. `value` is what the result would be without it.
 
     A task is `continued` if it has neither succeeded nor failed, although Orbit calls it a success. An encrypted task
     has the ciphertext of its value, or of the details of its failure, in `encrypted`.
     """
 
-    end: End
+    end: TaskOutcome
     value: Raw = Raw()
     continued: bool = False
     encrypted: str | None = None
 
 
-_decode: Final = msgspec.json.Decoder(Carried).decode
+_decode: Final = msgspec.json.Decoder(ResultWithOutcome).decode
 
 
-def step_of(row: Mapping[str, Any]) -> Step:
+def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
     """Return the step for the values of `by_payload`."""
-    return Step(
+    return OutboxStep(
         key=str(row["operation_key"]),
         handler=row["handler"],
         request=bytes.fromhex(row["request_hex"]).decode(),
@@ -123,18 +123,18 @@ def step_of(row: Mapping[str, Any]) -> Step:
     )
 
 
-def result_with(end: End, task_id: str, **members: object) -> dict[str, object]:
+def build_result(end: TaskOutcome, task_id: str, **members: object) -> dict[str, object]:
     """Return the worker's result. A failure's details stay its members, because Orbit's pages read them."""
     return {_MARK: f"{task_id} {VERSIONS}", "end": msgspec.to_builtins(end), **members}
 
 
-def has_end(event: Event) -> bool:
+def has_outcome(event: Event) -> bool:
     """Whether a worker has put an end into the event's result."""
     return event.result is not None and event.result.startswith(f'{{"{_MARK}":"{event.task_id} {VERSIONS}"')
 
 
-def carried_by(event: Event) -> Carried:
-    """Read a result that `has_end`. Raises msgspec.ValidationError for one that this release cannot write."""
+def parse_result(event: Event) -> ResultWithOutcome:
+    """Read a result that `has_outcome`. Raises msgspec.ValidationError for one that this release cannot write."""
     return _decode(event.result or "")
 
 
@@ -147,14 +147,14 @@ def has_only_states(result: str) -> bool:
     return not (end.members or end.steps or end.chords or end.closed)
 
 
-def without_end(event: Event) -> Event:
+def strip_outcome(event: Event) -> Event:
     """Return an event as a user's function gets it: with the task's own value, or the details of its failure.
 
     Raises what `decrypt` raises.
     """
-    if not has_end(event):
+    if not has_outcome(event):
         return event
-    carried = carried_by(event)
+    carried = parse_result(event)
     if carried.encrypted is not None:
         return dataclasses.replace(event, result=decrypt(carried.encrypted).decode())
     if event.state == "SUCCEEDED":

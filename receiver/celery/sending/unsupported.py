@@ -47,7 +47,7 @@ class NotOffered(NotImplementedError, OSError):
     """Only a broker can do this; the message says what to use. Applications catch OSError for a broker that is away."""
 
 
-def check_offered(method: str) -> None:
+def check_command_supported(method: str) -> None:
     """Raise NotOffered for a command that cannot work here."""
     if method in ADVICE:
         raise NotOffered(as_typed(f"the outbox does not offer the command {method}: {ADVICE[method]}"))
@@ -66,7 +66,7 @@ class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
 
 
 @contextmanager
-def advising(celery: Any) -> Iterator[None]:
+def add_test_advice_to_errors(celery: Any) -> Iterator[None]:
     """Add the advice to an error of sending, such as that of a test which may not use the database.
 
     `broker_transport` overrides `broker_url`, so `memory://` alone has no effect. Changing to memory for that address

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, NullPool, create_engine
 from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
-from receiver.celery.sending.alone import own_connections
+from receiver.celery.sending.own_connection import get_pool
 from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.transaction import run_statement
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import Parameters, SyncTransaction
 
 _NONE: Final[Mapping[str, Any]] = {}
-_OPEN: Final[ContextVar[PlainTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
+_OPEN: Final[ContextVar[EagerTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
 
 
-class PlainTransaction:
+class EagerTransaction:
     """Has the members of `SyncTransaction`."""
 
     def __init__(self, connection: Connection) -> None:
@@ -52,7 +52,7 @@ class _Session(Session):
 
 
 @contextmanager
-def transaction() -> Iterator[PlainTransaction | SyncTransaction | None]:
+def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     """Commit unless the block raises. Yield None in tests that have no MySQL."""
     call = CURRENT.get()
     if outer := _OPEN.get() or (call.sync_transaction if call else None):
@@ -63,7 +63,7 @@ def transaction() -> Iterator[PlainTransaction | SyncTransaction | None]:
         if (engine := _engine_of_django(stack) if is_django_app_configured() else _own_engine()) is None:
             yield None
             return
-        tx = PlainTransaction(stack.enter_context(engine.begin()))
+        tx = EagerTransaction(stack.enter_context(engine.begin()))
         stack.callback(_OPEN.reset, _OPEN.set(tx))
         with closing(tx.session):
             yield tx
@@ -72,7 +72,7 @@ def transaction() -> Iterator[PlainTransaction | SyncTransaction | None]:
 
 def _own_engine() -> Engine | None:
     try:
-        connect = own_connections()._connect  # noqa: SLF001 - a connection that never joins the pool
+        connect = get_pool()._connect  # noqa: SLF001 - a connection that never joins the pool
     except SettingsError:
         return None
     return create_engine("mysql+pymysql://", creator=connect, poolclass=NullPool, isolation_level="READ COMMITTED")

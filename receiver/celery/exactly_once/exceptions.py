@@ -10,7 +10,7 @@ from celery import Task
 from celery.exceptions import Ignore, Reject, Retry
 from celery.utils.time import maybe_make_aware
 
-from receiver.celery.failures import REQUEUE_PAUSE_S, end_of
+from receiver.celery.failures import REQUEUE_PAUSE_S, failure_outcome
 from receiver.celery.messages import encrypted
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.attempts import GivingUp, Retrying
@@ -20,7 +20,7 @@ _OTHER_ARGUMENTS: Final = (
 )
 
 
-def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
+def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exception:
     """Return what the receiver gets for a body's exception. Call it while the task has its request.
 
     An exception for which the task has no rule stays as it is, so that the result waits for a repair. So does every
@@ -31,7 +31,12 @@ def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
     if not isinstance(error, Retry):
         if not (delivered and _is_final(error, task)):
             return error
-        return GivingUp(error, encrypted.stored_end(end_of(error)) if encrypted.is_running() else end_of(error))
+        return GivingUp(
+            error,
+            encrypted.encrypt_outcome(failure_outcome(error))
+            if encrypted.is_encrypted_run()
+            else failure_outcome(error),
+        )
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
         return NotAllowed(_OTHER_ARGUMENTS)
     reason = error.exc if isinstance(error.exc, Exception) else error
