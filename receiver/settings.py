@@ -34,7 +34,7 @@ from receiver.config.retention import (
     parse_retention,
 )
 from receiver.handler.adapters import as_handler
-from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
+from receiver.handler.call import HANDLER_VARIABLE, Handler, OnResult, load_handler, why_not_a_handler
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
@@ -260,7 +260,7 @@ def from_arguments(
 
 def check_handler(handler: OnResult) -> OnResult:
     """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be a handler."""
-    if problem := unsuitable(handler := as_handler(handler)):
+    if problem := why_not_a_handler(handler := as_handler(handler)):
         raise InvalidConfiguration(f"handler: {problem}")
     if isinstance(handler, Router):
         handler.discover()
@@ -337,7 +337,7 @@ def _url(variables: Mapping[str, str]) -> str:
 
 
 def _handler(variables: Mapping[str, str]) -> OnResult | None:
-    name = Environment(variables).optional(VARIABLE)
+    name = Environment(variables).optional(HANDLER_VARIABLE)
     return None if name is None else load_handler(name)
 
 
@@ -348,7 +348,9 @@ def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
     """
     own = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix("__main__")
     names = (
-        name for name in (Environment(variables).optional(VARIABLE), own) if name and is_handler_named(handler, name)
+        name
+        for name in (Environment(variables).optional(HANDLER_VARIABLE), own)
+        if name and is_handler_named(handler, name)
     )
     return "" if handler is None else next(names, UNNAMED_HANDLER)
 

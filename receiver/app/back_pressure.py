@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from receiver.app.exactly_once import awaits_body
-from receiver.inbox.calls import GROUP_S
+from receiver.inbox.calls import GROUP_TARGET_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _ROUNDS: Final = 2
 _SMOOTHING: Final = 1 / 8
 """The weight of the newest call in a task's mean duration, so that one quick call does not let a backlog through."""
-_POLL_S: Final = GROUP_S / 10
+_POLL_S: Final = GROUP_TARGET_S / 10
 
 
 class _Body(NamedTuple):
@@ -44,7 +44,7 @@ class BackPressure:
     """The worker's thread calls `try_send` and `wait_to_send`. For the receiver's, this is its queue's `Observer`."""
 
     def __init__(self, transactions: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self._limit_s = _ROUNDS * transactions * GROUP_S
+        self._limit_s = _ROUNDS * transactions * GROUP_TARGET_S
         self._clock = clock
         self._line = asyncio.Lock()
         self._waiting = 0
@@ -100,14 +100,14 @@ class BackPressure:
 
     def _weight_s(self, body: _Body, now: float) -> float:
         """Return a body's part of a round. One that is overdue counts as slow, whatever earlier calls have taken."""
-        return GROUP_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_S)
+        return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
 
     def _is_overdue(self, body: _Body, now: float) -> bool:
-        return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_S)
+        return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
 
     def _duration_s(self, body: _Body) -> float:
         """A task counts as slow until its calls have shown otherwise."""
-        return self._mean_s.get(body.name, GROUP_S)
+        return self._mean_s.get(body.name, GROUP_TARGET_S)
 
 
 def _name_of(task: AssignedTask | Event) -> str:

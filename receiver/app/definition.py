@@ -31,8 +31,8 @@ from receiver.app.task import Task
 from receiver.config.names import DEFAULT_NAME
 from receiver.encryption.keys import configured_keys
 from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
-from receiver.handler.router import OTHERS, NoRoute, Router
-from receiver.handler.secrecy import note_decrypted
+from receiver.handler.encryption_scope import note_decrypted
+from receiver.handler.router import OTHER_TYPES, NoRoute, Router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
     from orbit.sdk.runner.handlers import RegisteredHandler
-    from receiver.handler.function import Function
-    from receiver.handler.router import Conclude
+    from receiver.handler.function import UserFunction
+    from receiver.handler.router import FollowUpWriter
     from receiver.outbox.request import Options
 
 __all__ = ["App", "Task", "TaskOptions"]
@@ -107,10 +107,10 @@ class App(Router, WorkerRunner):
         self._registry.wanted = self._takes
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
-        self._bodies: dict[tuple[str | None, str], Function] = {}
+        self._bodies: dict[tuple[str | None, str], UserFunction] = {}
         self._celery_names: set[str] = set()
         self._keyed = encrypted.KeyedHandlers()
-        self._on_resolved: dict[str, Function] = {}
+        self._on_resolved: dict[str, UserFunction] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
 
@@ -207,7 +207,7 @@ class App(Router, WorkerRunner):
         """Add a task that has exactly these options."""
         task: Task[Any, Any, Any] = Task(self, name, function, options)
 
-        def add(handler: RegisteredHandler, body: Function | None) -> None:
+        def add(handler: RegisteredHandler, body: UserFunction | None) -> None:
             self.add_handler(handler, task.queue_name)
             if body is not None:
                 self.add_body(name, exactly_once.versions_of(handler), body)
@@ -231,7 +231,7 @@ class App(Router, WorkerRunner):
             raise InvalidConfiguration(problem + ("" if self.celery is None else of_queues) + of_keys)
         self._registry.add(handler)
         self._queue_of[handler.capability] = queue_name
-        self._expect(name)
+        self._declare_type(name)
         if handler.capability.payload_version == exactly_once.CELERY:
             self._celery_names.add(name)
 
@@ -246,11 +246,11 @@ class App(Router, WorkerRunner):
         """
         return {name for name, queue in self._defined.copy() if self._queues is None or queue in self._queues}
 
-    def add_resolution(self, name: str, function: Function) -> None:
+    def add_resolution(self, name: str, function: UserFunction) -> None:
         """Name the function for a success that a person has decided on. Not for applications."""
         self._on_resolved[name] = function
 
-    def add_body(self, name: str, versions: str, body: Function) -> None:
+    def add_body(self, name: str, versions: str, body: UserFunction) -> None:
         """Name the function for the payloads that a worker hands back. Not for applications."""
         self._bodies[name, versions] = body
 
@@ -259,7 +259,7 @@ class App(Router, WorkerRunner):
         """Whether any task is `exactly_once`. Not for applications."""
         return bool(self._bodies)
 
-    def _function_for(self, event: Event) -> Function | None:
+    def _function_for(self, event: Event) -> UserFunction | None:
         """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
         if has_outcome(event):
             return self._function_beside_end(event)
@@ -271,13 +271,13 @@ class App(Router, WorkerRunner):
             raise NoRoute
         return body
 
-    def own_function_for(self, event: Event) -> Function | None:
+    def own_function_for(self, event: Event) -> UserFunction | None:
         """Return the function that was registered for an event's type and state. Not for applications."""
         return super()._function_for(event)
 
     def has_function_for_success(self, name: str) -> bool:
         """Whether a function was registered for the successes of a type of task. Not for applications."""
-        return self._routes.get(name, self._routes.get(OTHERS, {})).get("SUCCEEDED") is not None
+        return self._routes.get(name, self._routes.get(OTHER_TYPES, {})).get("SUCCEEDED") is not None
 
     def needs_row_at_once(self, name: str) -> bool:
         """Whether the outbox must name a task of this type before its result is stored. Not for applications.
@@ -286,10 +286,10 @@ class App(Router, WorkerRunner):
         """
         if name in self._celery_names:
             return False
-        functions = self._routes.get(name, self._routes.get(OTHERS, {})).values()
+        functions = self._routes.get(name, self._routes.get(OTHER_TYPES, {})).values()
         return any(one is not None for one in functions) or any(name == owner for owner, _ in self._bodies)
 
-    def _function_beside_end(self, event: Event) -> Function | None:
+    def _function_beside_end(self, event: Event) -> UserFunction | None:
         """An end that only a later release can write waits for a process of that release."""
         try:
             is_continued = parse_result(event).continued
@@ -297,18 +297,18 @@ class App(Router, WorkerRunner):
             raise NoRoute from None
         return None if is_continued else self.own_function_for(event)
 
-    def _shown(self, event: Event) -> Event:
+    def _prepare_event(self, event: Event) -> Event:
         if has_outcome(event) and parse_result(event).encrypted is not None:
             note_decrypted()
         return strip_outcome(event)
 
-    def _concluder(self) -> Conclude:
+    def _follow_up_writer(self) -> FollowUpWriter:
         """A task of Celery has no key that an application could wait for, so its results need no look at the joins."""
         from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks needs no lane
 
         return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 
-    def _conclude_one(self, transaction: mysql.Transaction, event: Event) -> None:
+    def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
         from receiver.flows.commit_hook import add_outcome
 
         if has_outcome(event):

@@ -30,7 +30,7 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.outcome import TaskOutcome, build_result
-from receiver.handler.secrecy import Secrecy, within
+from receiver.handler.encryption_scope import EncryptionScope, use_encryption_scope
 from receiver.outbox.keys import arguments_in
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
@@ -129,13 +129,13 @@ def decrypting(handler: RegisteredHandler) -> RegisteredHandler:
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
         plain = read(handler, bytes(payload), context.labels)
-        with within(Secrecy(is_encrypted=True)), encrypting_failures(context.task_id):
+        with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else result_for(value, context.task_id)
 
     async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
-        with within(Secrecy(is_encrypted=True)), encrypting_failures(context.task_id):
+        with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             while is_pending(rest):
                 rest = await rest
         return result_for(rest, context.task_id)

@@ -21,8 +21,8 @@ from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import encrypted
-from receiver.handler.function import Function
-from receiver.handler.secrecy import note_decrypted
+from receiver.handler.encryption_scope import note_decrypted
+from receiver.handler.function import UserFunction
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -172,7 +172,7 @@ def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
     )
 
 
-def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Function:
+def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> UserFunction:
     """Return the body in the form that a receiver calls."""
     signature = inspect.signature(body)
     names = [] if typed.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
@@ -190,4 +190,4 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Fu
         result = body(*bound.args, **bound.kwargs)
         return result if inspect.isawaitable(result) or inspect.isgenerator(result) else None
 
-    return Function(call)
+    return UserFunction(call)

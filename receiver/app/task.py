@@ -26,8 +26,8 @@ from receiver.app.signatures import (
 )
 from receiver.encryption.keys import configured_keys, should_encrypt
 from receiver.flows.outcome import strip_outcome
+from receiver.handler.encryption_scope import has_decrypted
 from receiver.handler.router import STATES
-from receiver.handler.secrecy import has_decrypted
 from receiver.outbox.keys import DJANGO_TASK, key_for
 from receiver.outbox.progress import result_of
 from receiver.outbox.request import by_payload, revocation_of, row_of
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.app.definition import App
     from receiver.app.options import TaskOptions
-    from receiver.handler.function import Function
+    from receiver.handler.function import UserFunction
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.request import Options
@@ -110,12 +110,12 @@ class Task(Generic[T, R, F]):
     def schedule(self, arguments: dict[str, Any] | None) -> None:
         self._schedule = arguments
 
-    def for_key(self, key_id: str) -> tuple[RegisteredHandler, Function | None]:
+    def for_key(self, key_id: str) -> tuple[RegisteredHandler, UserFunction | None]:
         """Return `handler` and `body` for the calls that this key has encrypted. Not for applications."""
         handler, body = self._forms_for(encrypted.for_key(self._typed, key_id))
         return (handler if self.exactly_once else encrypted.decrypting(handler)), body
 
-    def _forms_for(self, typed: RegisteredHandler) -> tuple[RegisteredHandler, Function | None]:
+    def _forms_for(self, typed: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
             return exactly_once.handing_back(typed), exactly_once.as_result_function(self._function, typed)
         return retrying(checking_result(typed, cache(self._result_readers)), self._retry_on), None

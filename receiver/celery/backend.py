@@ -31,7 +31,7 @@ from receiver.celery.results.waiting import WaitHint
 from receiver.celery.sending import collecting, own_connection
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.flows.outcome import BackendState
-from receiver.handler.secrecy import note_decrypted
+from receiver.handler.encryption_scope import note_decrypted
 from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id

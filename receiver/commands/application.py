@@ -13,7 +13,7 @@ from orbit.terminal.app import named_app
 from receiver.app.definition import App
 from receiver.django.config import from_running_django
 from receiver.handler.adapters import as_handler
-from receiver.handler.call import VARIABLE
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.handler.function import is_handler_named
 
 
@@ -31,8 +31,8 @@ def full_name(given: str) -> str:
 
 def use_app(name: str) -> None:
     """Make `module:name` the handler, and take the database from its settings. Raises SettingsError and InvalidDSN."""
-    app = _load(name, os.environ.get(VARIABLE))
-    os.environ[VARIABLE] = name
+    app = _load(name, os.environ.get(HANDLER_VARIABLE))
+    os.environ[HANDLER_VARIABLE] = name
     os.environ.update(from_running_django(os.environ))  # the app's module may have named Django's settings
     found = {}
     if app.celery is not None:
@@ -54,7 +54,9 @@ def _load(name: str, handler: str | None) -> App:
         raise SettingsError(name, str(error)) from None
     # `receiver replay` would otherwise store the app's results with a handler that does not know them.
     if handler and not (isinstance(app, App) and is_handler_named(app, handler)):
-        raise SettingsError(VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)')
+        raise SettingsError(
+            HANDLER_VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)'
+        )
     if not isinstance(app, App):
         kind = type(app).__name__
         raise SettingsError(name, f"is not an App, and no Celery app, but of the type {kind}; name one as MODULE:APP")

@@ -21,7 +21,7 @@ from receiver.commands.errors import explain_error
 from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import USAGE, fail, say
 from receiver.embedded.child import EmbeddedFailed
-from receiver.handler.call import VARIABLE
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.records.queries import CALL_S, Queries
@@ -70,7 +70,7 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     If the call fails, print `otherwise` with the reason, and return None.
     """
     try:
-        variables = {name: value for name, value in (await find_orbit_variables()).items() if name != VARIABLE}
+        variables = {name: value for name, value in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
         settings = await located(load_consume_settings(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)

@@ -25,7 +25,7 @@ from receiver.commands.reading import task_to_repair
 from receiver.commands.run import FAILURE, fail, read_located, run, say
 from receiver.consume.run import find_subscription
 from receiver.handler.function import is_handler_named
-from receiver.handler.mistakes import Kind
+from receiver.handler.mistakes import MistakeKind
 from receiver.observe import mistakes
 from receiver.restore.fence import Fence
 from receiver.restore.gone import Gone
@@ -150,7 +150,7 @@ async def _warn_of_dangers(
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
     if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
         _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
-        await mistakes.note(lane, settings, Kind.SAME_HANDLER, other)
+        await mistakes.note(lane, settings, MistakeKind.SAME_HANDLER, other)
 
 
 def _confirm(danger: str) -> None:

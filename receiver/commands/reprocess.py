@@ -18,7 +18,7 @@ from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
-from receiver.handler.call import VARIABLE, Handler, load_handler
+from receiver.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.handler.function import is_handler_named
 from receiver.inbox.outcome import HandlerFailed
 from receiver.observe.mistakes import usual_handler
@@ -47,7 +47,7 @@ def reprocess(name: str, function: str) -> None:
         with importing_application():
             loaded = load_handler(function)
     except (InvalidValue, SettingsError) as error:
-        fail(str(error).replace(VARIABLE, "--handler"), USAGE)
+        fail(str(error).replace(HANDLER_VARIABLE, "--handler"), USAGE)
     warn_of_weak_tls(settings.dsn)
     done = run(_reprocess(settings, name, loaded, read_settings(load_mistakes), details=details))
     write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")

@@ -20,7 +20,7 @@ from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
 from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import say, with_settings
-from receiver.handler.call import VARIABLE
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.observe.flows import HELD
 from receiver.observe.tasks.history import find
 from receiver.observe.tasks.lists import Filter, page_of
@@ -139,7 +139,7 @@ async def say_state(settings: Settings, text: str) -> None:
     """Say on stderr what the dashboard says of a task. `show` must also work without Orbit, so a failure is none."""
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
-            variables = {name: one for name, one in (await find_orbit_variables()).items() if name != VARIABLE}
+            variables = {name: one for name, one in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
             whole = await located(load_consume_settings(variables))
             async with OrbitClient(whole.url, whole.credentials) as client:
                 task = await find(await Reader.open(whole, client, lanes), text)

@@ -41,7 +41,7 @@ from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, is_debug
 from receiver.django.installed import is_django_app_ready
 from receiver.encryption.keys import encrypts_all
-from receiver.handler.call import VARIABLE
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.outbox.revoked import Revoked
 from receiver.settings import load_consume_settings, warn_of_weak_tls
 
@@ -98,7 +98,9 @@ def work(
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
-        fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
+        fail(
+            f"{os.environ[HANDLER_VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE
+        )
     try:
         app.queues = queues or app.queues
         options = WorkOptions(concurrency, processes, hostname, beat, scheduler)
@@ -128,11 +130,11 @@ def work(
 
 def _load_app(name: str | None, option: str | None) -> None:
     """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment."""
-    unnamed = not (name or option or os.environ.get(VARIABLE))
+    unnamed = not (name or option or os.environ.get(HANDLER_VARIABLE))
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     if option:
         name = read_settings(lambda _: full_name(option))
-    name = name or os.environ.get(VARIABLE) or (APP_NAME if is_django_app_ready() else None)
+    name = name or os.environ.get(HANDLER_VARIABLE) or (APP_NAME if is_django_app_ready() else None)
     if name is None:
         raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
     read_settings(lambda _: use_app(name))

@@ -22,13 +22,13 @@ from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
-    REPAIR_HANDLER,
+    FIX_HANDLER_ADVICE,
     Discarded,
     EventConflict,
     EventRefused,
     HandlerFailed,
     Outcome,
-    facts_of,
+    failure_log_fields,
 )
 from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED
@@ -236,13 +236,13 @@ def _cause(decision: Release) -> str | None:
 
 def _facts(error: Exception) -> dict[str, Any]:
     if isinstance(error, CommitUnconfirmed | NotCommitted):
-        return facts_of(error)
+        return failure_log_fields(error)
     if isinstance(error, EventConflict):
         return {"recorded_sha256": error.recorded_sha256, "given_sha256": error.given_sha256}
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
-        todo = RESTORE_KEY_ADVICE if isinstance(error.error, KeyMissing) else REPAIR_HANDLER
+        todo = RESTORE_KEY_ADVICE if isinstance(error.error, KeyMissing) else FIX_HANDLER_ADVICE
         return {"reason": str(error), "todo": todo, **({} if error.error is None else details(error.error))}
     if isinstance(error, EventRefused):
         return {"reason": str(error)}

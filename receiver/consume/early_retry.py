@@ -153,7 +153,9 @@ class EarlyRetry:
         wanted, undecided = [name for name in unknown if unknown[name] not in discarded], set()
         for at in range(0, len(wanted), AT_ONCE):
             read = frozen(self._client, self._subscription_id, wanted[at : at + AT_ONCE])
-            for event_id, decision in (await self._try([one async for one in read if self._queue.knows(one)])).items():
+            for event_id, decision in (
+                await self._try([one async for one in read if self._queue.knows_task_type(one)])
+            ).items():
                 if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
                     undecided.add(unknown[event_id])
         return undecided
@@ -233,7 +235,7 @@ class EarlyRetry:
     def _has_function(self, entry: Entry, event: Event | str) -> bool:
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
-        return isinstance(event, str) or self._queue.knows(event)
+        return isinstance(event, str) or self._queue.knows_task_type(event)
 
     async def _carry_out(self, entry: Entry, event: Event | str) -> None:
         try:

@@ -10,7 +10,7 @@ from orbit.sdk import OrbitClient
 from receiver.dashboard.visit import Connections, Unavailable
 from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
-from receiver.handler.call import VARIABLE
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.records.access import if_migrated
 from receiver.records.state import CALL_S, embedded_queue
 from receiver.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
@@ -38,7 +38,7 @@ async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) ->
 
 
 async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> Connections:
-    variables.pop(VARIABLE, None)  # reading the settings would import the handler
+    variables.pop(HANDLER_VARIABLE, None)  # reading the settings would import the handler
     dsn, transport = load_dsn(variables), None
     if await _uses_embedded(variables, dsn):
         from receiver.dashboard.embedded import in_process

@@ -48,7 +48,7 @@ def of(given: Any) -> Connection:
     if _is_a(given, "sqlalchemy.orm", "scoped_session"):
         given = given()
     if _is_a(given, "sqlalchemy.orm", "Session"):
-        from receiver.receipts.binds import bind_of
+        from receiver.receipts.default_bind import bind_of
 
         given = given.connection(bind_arguments={"bind": bind_of(given)})
     if _is_a(given, "sqlalchemy.engine", "Connection"):

@@ -11,7 +11,7 @@ from receiver.handler.origin import ORIGIN
 from receiver.receipts import values
 from receiver.receipts.functions import identity_of_frame
 from receiver.receipts.notes import Note, describe_key
-from receiver.receipts.runs import Run, current_run, refusal
+from receiver.receipts.runs import Run, current_run, logged_error
 from receiver.records import receipts
 
 if TYPE_CHECKING:
@@ -41,12 +41,12 @@ class Step:
         """Insert the receipt, and return whether it is new. Raises RuntimeError, and the attempt's stop."""
         if (run := self._run) is None:
             return True
-        run.admit_call("first_time")
+        run.check_can_have_receipt("first_time")
         # Otherwise, a transaction that records a failure would take the receipt that the work has rolled back.
         if not self._key and self._follows_failure:
-            raise refusal(f"first_time got no key while an exception is being handled; {_GIVE_KEYS}")
+            raise logged_error(f"first_time got no key while an exception is being handled; {_GIVE_KEYS}")
         if not self._key and run.places_without_key.setdefault(run.scope, self._place) != self._place:
-            raise refusal(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
+            raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
         run.check_before_call(is_step=bool(self._key))
         return self._insert(run, connection, self._key, self._note)
 
@@ -64,7 +64,7 @@ class Step:
         if own_key := note.own_key_beside(stored, is_retry=run.is_retry and not is_own):
             return self._insert(run, connection, own_key, Note(content=note.content))
         if is_own or not run.finished.use(step):
-            raise refusal(
+            raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"
             )

@@ -12,7 +12,7 @@ from django.db.models.signals import post_migrate, pre_migrate
 
 from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
-from receiver.handler.current import AT_BEGIN, BEFORE_TASK
+from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -29,8 +29,8 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
     def ready(self) -> None:
         """Install the hooks for handlers and tests, and the check that refuses `outbox.task` inside `atomic`."""
-        AT_BEGIN.add(_lend)
-        BEFORE_TASK.add(_refuse_statements_in_atomic)
+        BEFORE_CALL_HOOKS.add(_lend)
+        BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
         pre_migrate.connect(create_test_tables, sender=self)
         pre_migrate.connect(_create_tables_first, sender=self)

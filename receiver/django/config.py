@@ -28,7 +28,7 @@ from receiver.django.installed import (
     is_test_database,
 )
 from receiver.encryption.keys import KEYS_SETTING
-from receiver.handler.call import VARIABLE, load_handler
+from receiver.handler.call import HANDLER_VARIABLE, load_handler
 from receiver.settings import DSN_VARIABLE
 
 if TYPE_CHECKING:
@@ -52,12 +52,12 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
         with suppress(SettingsError):
-            load_handler(variables.get(VARIABLE, ""))
+            load_handler(variables.get(HANDLER_VARIABLE, ""))
         if (folder := str(Path.cwd())) not in sys.path:
             sys.path.insert(0, folder)
         ours = named = False
         try:
-            named = bool(getattr(django_settings(), VARIABLE, None))
+            named = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
             if ours := any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
@@ -67,16 +67,20 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
         if ours:
             # Whoever reads the advice may be in another shell, which lacks the variable.
             advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
-        if stores and named and not ours and not variables.get(VARIABLE):
-            raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')
+        if stores and named and not ours and not variables.get(HANDLER_VARIABLE):
+            raise SettingsError(
+                HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS'
+            )
     found = from_running_django(variables, needs_handler=stores)
     if (
         stores
         and is_django_app_ready()
-        and not (variables.get(VARIABLE) or VARIABLE in found or hasattr(django_settings(), VARIABLE))
+        and not (
+            variables.get(HANDLER_VARIABLE) or HANDLER_VARIABLE in found or hasattr(django_settings(), HANDLER_VARIABLE)
+        )
     ):
         raise SettingsError(
-            VARIABLE,
+            HANDLER_VARIABLE,
             "is not set, and no tasks.py has a task; name your handler in Django's settings, or set it to None there",
         )
     return found
@@ -103,14 +107,16 @@ def from_running_django(
         and not unless_blank(variables, name)
         and (value := getattr(settings, name)) is not None
     }
-    if needs_handler and VARIABLE in found and not found[VARIABLE].strip():
-        raise SettingsError(VARIABLE, "is empty; name your handler in Django's settings, or set it to None there")
-    unnamed = needs_handler and not variables.get(VARIABLE) and not hasattr(settings, VARIABLE)
+    if needs_handler and HANDLER_VARIABLE in found and not found[HANDLER_VARIABLE].strip():
+        raise SettingsError(
+            HANDLER_VARIABLE, "is empty; name your handler in Django's settings, or set it to None there"
+        )
+    unnamed = needs_handler and not variables.get(HANDLER_VARIABLE) and not hasattr(settings, HANDLER_VARIABLE)
     if unnamed:
         from receiver.django.project import app
 
         if app.handlers:
-            found[VARIABLE] = APP_NAME
+            found[HANDLER_VARIABLE] = APP_NAME
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
         return found | register_database(database, None)

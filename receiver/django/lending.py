@@ -33,11 +33,11 @@ from orbit.sdk.usercode.functions import called
 from receiver.django.config import get_database_name
 from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
-from receiver.handler.current import CURRENT
-from receiver.handler.dbapi import INSIDE, Cursor
-from receiver.handler.ending import report
-from receiver.handler.guard import ENDS, Advice, NotAllowed
-from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.current import CURRENT_CALL
+from receiver.handler.dbapi import OPEN_SAVEPOINTS, Cursor
+from receiver.handler.ending import log_callback_error
+from receiver.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
+from receiver.handler.mistakes import Mistake, MistakeKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from receiver.handler.dbapi import GuardedConnection
     from receiver.handler.guard import Savepoint
     from receiver.handler.transaction import CallScope
-    from receiver.inbox.calls import Ending
+    from receiver.inbox.calls import TransactionOutcome
 
     _Hook: TypeAlias = tuple[set[str], Callable[[], object], bool]
 
@@ -80,12 +80,12 @@ class _Connections:
         vars(self)["_own"] = own
 
     def __getattr__(self, name: str) -> Any:
-        call = CURRENT.get()
-        if call is None or call.loan is None or name != call.loan.alias:
+        call = CURRENT_CALL.get()
+        if call is None or call.django_state is None or name != call.django_state.alias:
             return getattr(self._own, name)
-        if call.loan.call is not call:
+        if call.django_state.call is not call:
             call.dbapi.send("")  # the loan has passed to the next call, so this raises, and reports the late use
-        return call.loan.wrapper
+        return call.django_state.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._own, name, value)
@@ -95,16 +95,16 @@ class _Connections:
 
 
 async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
-    loan = waiting[0].loan if waiting and waiting[0].loan.shared else _Loan(call)
-    call.loan, call.thread, loan.call = loan, loan.call.thread, call
-    call.at_end.append(loan.end_call)
+    loan = waiting[0].django_state if waiting and waiting[0].django_state.shared else _Loan(call)
+    call.django_state, call.thread, loan.call = loan, loan.call.thread, call
+    call.end_callbacks.append(loan.end_call)
     # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
     # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
     if loan.shared and not waiting:
-        call.thread.kept = True
+        call.thread.keep_alive = True
         await call.thread.run(lambda: loan.wrapper)
 
 
@@ -170,9 +170,9 @@ class _Loan:
         if hooks := wrapper.run_on_commit and wrapper.take_hooks():
             self.hooks.append((call, hooks))
         if hooks or self.shared:
-            call.at_outcome.append((self._leave, True))
+            call.outcome_callbacks.append((self._leave, True))
 
-    def _leave(self, ending: Ending) -> None:
+    def _leave(self, ending: TransactionOutcome) -> None:
         """Leave the block, in its thread.
 
         After an unconfirmed COMMIT, it is left as if that had succeeded, but without `on_commit`. A cache then drops
@@ -185,7 +185,7 @@ class _Loan:
             _wait_for_old_session(self.alias, ending.wait_sql)
         if not ending.committed:
             self.hooks = []
-        CURRENT.set(self.call)  # until the block commits or rolls back
+        CURRENT_CALL.set(self.call)  # until the block commits or rolls back
         if ending.committed is False:
             self._block.__exit__(RolledBack, RolledBack(), None)
         else:
@@ -215,15 +215,15 @@ def _wait_for_old_session(name: str, wait_sql: str) -> None:
 
 def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) -> None:
     """Run an `on_commit` function and log its error. Django would log the message, which can contain user data."""
-    CURRENT.set(None)
+    CURRENT_CALL.set(None)
     try:
         if isinstance(result := function(), CoroutineType):
             result.close()
             _log.error("on_commit callback failed", reason=f"{result.__qualname__}() has not run: {_ASYNC_HOOK}")
     except BaseException as error:
-        report(error)
+        log_callback_error(error)
         if isinstance(error, NoTransaction):
-            call.report(Mistake(Kind.LATE_TASK, line_of(error)))
+            call.report(Mistake(MistakeKind.LATE_TASK, line_of(error)))
         if not robust:
             raise
 
@@ -260,8 +260,8 @@ def _lent(original: type) -> type:
                 call.dbapi.refuse(_ASYNC_HOOK)
             super().on_commit(func, robust)
             if self.in_atomic_block:
-                call.thread.kept = True
-                self._inside.append((self.run_on_commit[-1][0], {one: one.rollbacks for one in INSIDE.get()}))
+                call.thread.keep_alive = True
+                self._inside.append((self.run_on_commit[-1][0], {one: one.rollbacks for one in OPEN_SAVEPOINTS.get()}))
 
         def take_hooks(self) -> list[_Hook]:
             """Remove and return the `on_commit` functions, except those whose savepoint was rolled back.
@@ -328,8 +328,8 @@ class _Connection:
         Raises NotAllowed if the handler calls this, and not the exit of the `atomic` block.
         """
         if not self._loan.leaving:
-            self._loan.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {ENDS}")
-        CURRENT.set(None)
+            self._loan.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {WHY_NO_COMMIT}")
+        CURRENT_CALL.set(None)
 
     rollback = close = commit
 

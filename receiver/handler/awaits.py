@@ -18,9 +18,9 @@ from operator import is_
 from types import CoroutineType, FrameType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.guard import NotAllowed
-from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.mistakes import Mistake, MistakeKind
 from receiver.handler.transaction import SyncTransaction, Transaction, call_of, young_collections
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def watch_awaits() -> None:
     def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
         arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
         given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
-        call = given[0] if given else _owners.get(id(coroutine), CURRENT.get())
+        call = given[0] if given else _owners.get(id(coroutine), CURRENT_CALL.get())
         harmless = coroutine.__qualname__ in _HARMLESS
         if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
             warn(coroutine)
@@ -53,7 +53,7 @@ def watch_awaits() -> None:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
         elif call.succeeded:
             code = coroutine.cr_code
-            call.report(Mistake(Kind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
+            call.report(Mistake(MistakeKind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
 
     hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
 

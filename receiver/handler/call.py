@@ -35,14 +35,14 @@ from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler import running
 from receiver.handler.adapters import as_handler
 from receiver.handler.awaits import free_forgotten
-from receiver.handler.current import AT_BEGIN, CURRENT
-from receiver.handler.ending import tell
-from receiver.handler.function import Function, unsuitable
+from receiver.handler.current import BEFORE_CALL_HOOKS, CURRENT_CALL
+from receiver.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
+from receiver.handler.ending import run_outcome_callbacks
+from receiver.handler.function import UserFunction, why_not_a_handler
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.handler.router import NoRoute, Router, concluder_of, line_of_router, route, shown_to
-from receiver.handler.secrecy import SECRECY, Secrecy, within
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outcome import HandlerFailed
@@ -54,11 +54,11 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import CallScope
-    from receiver.inbox.calls import Ending
+    from receiver.inbox.calls import TransactionOutcome
 
-__all__ = ["VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
+__all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "why_not_a_handler"]
 
-VARIABLE: Final = "RECEIVER_HANDLER"
+HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
 _MOVED_MOST: Final = 3
 """How often a call is repeated at most because a function ran in the wrong place; see `running`.
@@ -82,9 +82,9 @@ def load_handler(name: str) -> OnResult:
     except NotFound as error:
         # The obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
         needs_app = type(error.error).__name__ == "AppRegistryNotReady"
-        raise SettingsError(VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
-    if problem := unsuitable(found):
-        raise SettingsError(VARIABLE, problem)
+        raise SettingsError(HANDLER_VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
+    if problem := why_not_a_handler(found):
+        raise SettingsError(HANDLER_VARIABLE, problem)
     if isinstance(found, Router):
         found.discover()
     return cast("OnResult", found)
@@ -96,7 +96,7 @@ class Handler:
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
         """The keys of tasks that the function submits without one are derived from `reader`; see `Origin`."""
         self._reader = reader
-        self._target = handler if isinstance(handler, Router) else Function(handler)
+        self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
         self._conclude = concluder_of(handler) if isinstance(handler, Router) else None
 
@@ -132,19 +132,19 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
-        secrecy = Secrecy()
+        secrecy = EncryptionScope()
         if isinstance(self._target, Router):
             try:
-                with within(secrecy):
+                with use_encryption_scope(secrecy):
                     events = shown_to(self._target, events)
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _failed(function, events[0], error) from None
         watch()
-        moved: dict[Function, Exception | None] = {}
+        moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
-            call.context.run(SECRECY.set, secrecy)
+            call.context.run(ENCRYPTION_SCOPE.set, secrecy)
             call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
             raised, caught = await _in_own_task(call, function, events, waiting)
@@ -169,20 +169,20 @@ class Handler:
         """Whether the handler has had one of these events before a restore."""
         return False
 
-    async def finish(self, waiting: Sequence[CallScope], ending: Ending | None) -> None:
+    async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
         """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""
         try:
             if ending is not None:
                 for call in waiting:
-                    call.origin.over = ending.committed is False  # the call that is repeated needs its keys itself
-                await tell(waiting, ending)
+                    call.origin.has_ended = ending.committed is False  # the call that is repeated needs its keys itself
+                await run_outcome_callbacks(waiting, ending)
         finally:
             for call in waiting:
                 call.close()
 
-    def function_for(self, event: Event) -> Function | None:
+    def function_for(self, event: Event) -> UserFunction | None:
         """Return the function for an event, or None if it needs none. Raises HandlerFailed for an unknown type."""
-        if isinstance(self._target, Function):
+        if isinstance(self._target, UserFunction):
             return self._target
         try:
             return route(self._target, event)
@@ -193,7 +193,7 @@ class Handler:
 
 
 async def _in_own_task(
-    call: CallScope, function: Function, events: Sequence[Event], waiting: list[CallScope]
+    call: CallScope, function: UserFunction, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
     """Run the function in a new asyncio task. Return its exception and the result of `CallScope.end`; each can be None.
 
@@ -202,10 +202,10 @@ async def _in_own_task(
     """
 
     async def run() -> BaseException | None:
-        CURRENT.set(call)
+        CURRENT_CALL.set(call)
         ORIGIN.set(call.origin)
         try:
-            for prepare in AT_BEGIN:
+            for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]):
                 await running.run(function, call, list(events))
@@ -231,13 +231,13 @@ async def _in_own_task(
         try:
             caught = await call.end(returned=returned)
         finally:
-            waiting.append(call) if call.at_outcome else call.close()
+            waiting.append(call) if call.outcome_callbacks else call.close()
     if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancelling:
         raise raised
     return raised, caught
 
 
-def _failed(function: Function, event: Event, failure: BaseException) -> HandlerFailed:
+def _failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig

@@ -10,15 +10,15 @@ if TYPE_CHECKING:
 
     from receiver.handler.transaction import CallScope
 
-CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
+CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
 """The handler call to which the running code belongs. Tasks that the handler starts inherit the value."""
 
-AT_BEGIN: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
+BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
 """Hooks that are awaited before the user's function. `receiver.django` adds one that lends Django the transaction.
 
 A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome.
 """
 
-BEFORE_TASK: Final[set[Callable[[], object]]] = set()
+BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()
 """Checks that run before a task's INSERT is built outside a handler. `receiver.django` adds one, which refuses the
 statement inside Django's `atomic`, whose transaction it could not join."""

@@ -21,7 +21,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
 from receiver.handler import timestamps, values
-from receiver.handler.guard import ENDS, Guard, NotAllowed, Savepoint
+from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
 from receiver.inbox.calls import NeedsSavepoint
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
-INSIDE: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
+OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
 """The open savepoints that the running code has set, or has inherited from the code that started it."""
 
 _tables: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
@@ -78,7 +78,7 @@ class GuardedConnection(PoolProxiedConnection):
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
         self.application = application
-        self.guard = Guard(application.sql_mode)
+        self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
         self.transaction = transaction
         self._encoders = values.encoders(backslashes=not application.doubles_quotes)
@@ -118,7 +118,7 @@ class GuardedConnection(PoolProxiedConnection):
         written: str = converters.escape_item(value, "utf8mb4", self._encoders)
         if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
             in_utc = not offset and self.transaction.time_zone in {None, "+00:00"}
-            return written if in_utc else timestamps.marked(written, value)
+            return written if in_utc else timestamps.add_marker(written, value)
         return written
 
     literal = escape
@@ -141,7 +141,7 @@ class GuardedConnection(PoolProxiedConnection):
             if sent is not None:
                 result, savepoint = sent
                 if savepoint is not None:
-                    INSIDE.set((*(one for one in INSIDE.get() if not one.released), savepoint))
+                    OPEN_SAVEPOINTS.set((*(one for one in OPEN_SAVEPOINTS.get() if not one.released), savepoint))
                 return result
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
@@ -177,7 +177,7 @@ class GuardedConnection(PoolProxiedConnection):
                 if self.ended:
                     return None
                 try:
-                    savepoint = self.guard.check(sql, INSIDE.get())
+                    savepoint = self.guard.check(sql, OPEN_SAVEPOINTS.get())
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
@@ -193,7 +193,10 @@ class GuardedConnection(PoolProxiedConnection):
             self._running -= 1
 
     async def _with_moments(self, sql: str) -> str:
-        statement, known = timestamps.Marked(sql, self.guard.opaque), _tables.setdefault(self.transaction, {})
+        statement, known = (
+            timestamps.MarkedStatement(sql, self.guard.quoted_or_comment),
+            _tables.setdefault(self.transaction, {}),
+        )
         if (names := statement.names) not in known:
             tables: dict[str, dict[str, str]] = {}
             for table, column, kind in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
@@ -203,14 +206,14 @@ class GuardedConnection(PoolProxiedConnection):
 
     def commit(self) -> None:
         if not self.told:
-            self.refuse(f"commit() is refused, because {ENDS}")
+            self.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
 
     def rollback(self) -> None:
         # A session calls this while it handles the error of a flush. Raising here would hide that error.
         self.fail(NotAllowed(_ROLLED_BACK))
 
     def close(self) -> NoReturn:
-        self.refuse(f"close() is refused, because {ENDS}")
+        self.refuse(f"close() is refused, because {WHY_NO_COMMIT}")
 
     def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:
         self.fail(NotAllowed("the handler went on after a cancelled statement or an invalidated connection"))
@@ -253,5 +256,5 @@ class GuardedConnection(PoolProxiedConnection):
 
         Safe to cancel: a cancellation closes the connection, which removes them too.
         """
-        for sql in self.guard.resets():
+        for sql in self.guard.reset_statements():
             await self.transaction.run_as_application(sql.encode())

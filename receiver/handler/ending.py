@@ -10,14 +10,14 @@ from sqlalchemy.util import greenlet_spawn
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.guard import NotAllowed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from receiver.handler.transaction import CallScope
-    from receiver.inbox.calls import Ending
+    from receiver.inbox.calls import TransactionOutcome
 
 CALLBACK_S: Final = 30.0
 """How long the receiver waits for a callback. After that, a callback in a thread runs on, but nobody waits for it."""
@@ -30,8 +30,8 @@ Django's callback then blocks until the old MySQL session can no longer commit, 
 _log: Final = get_logger(__name__)
 
 
-async def tell(calls: Sequence[CallScope], ending: Ending) -> None:
-    """Run the `at_outcome` callbacks of the calls, in order. Their errors are logged, and not raised.
+async def run_outcome_callbacks(calls: Sequence[CallScope], ending: TransactionOutcome) -> None:
+    """Run the `outcome_callbacks` callbacks of the calls, in order. Their errors are logged, and not raised.
 
     If this is cancelled, the remaining callbacks are skipped, as they are when the process dies.
     """
@@ -39,7 +39,7 @@ async def tell(calls: Sequence[CallScope], ending: Ending) -> None:
     try:
         for call in calls:
             call.dbapi.told = True
-            for step, in_thread in call.at_outcome:
+            for step, in_thread in call.outcome_callbacks:
                 await _run(call, partial(_guarded, step, ending), ending, in_thread=in_thread)
             left -= 1
     except (NotAllowed, RuntimeError) as no_thread:
@@ -49,7 +49,7 @@ async def tell(calls: Sequence[CallScope], ending: Ending) -> None:
         raise
 
 
-async def _run(call: CallScope, step: Callable[[], None], ending: Ending, *, in_thread: bool) -> None:
+async def _run(call: CallScope, step: Callable[[], None], ending: TransactionOutcome, *, in_thread: bool) -> None:
     context = call.context.copy()
     try:
         async with asyncio.timeout(IN_DOUBT_S if ending.committed is None else CALLBACK_S):
@@ -64,16 +64,16 @@ async def _run(call: CallScope, step: Callable[[], None], ending: Ending, *, in_
             _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_S:.0f} s")
 
 
-def _guarded(step: Callable[[Ending], object], ending: Ending) -> None:
-    CURRENT.set(None)  # a callback is not part of the transaction, and may write through any connection
+def _guarded(step: Callable[[TransactionOutcome], object], ending: TransactionOutcome) -> None:
+    CURRENT_CALL.set(None)  # a callback is not part of the transaction, and may write through any connection
     try:
         step(ending)
     except asyncio.CancelledError:
         raise
     except BaseException as error:  # noqa: BLE001 - the outcome is final, and the callbacks of other events must run
-        report(error)
+        log_callback_error(error)
 
 
-def report(error: BaseException) -> None:
+def log_callback_error(error: BaseException) -> None:
     """Log the error of a callback that has run after the transaction."""
     _log.error("on_commit callback failed", reason=f"{class_name(error)} at {line_of(error)}", **details(error))

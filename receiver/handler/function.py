@@ -17,7 +17,7 @@ def is_handler_named(handler: object, name: str) -> bool:
     return is_named(handler, name) or is_named(getattr(handler, "celery", None), name)
 
 
-def unsuitable(found: object) -> str:
+def why_not_a_handler(found: object) -> str:
     """Return why `found` cannot be a handler, or an empty string if it can."""
     if not callable(found):
         return "is not a function"
@@ -39,7 +39,7 @@ def is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(inner) or (wrapped is not None and is_async(wrapped))
 
 
-class Function:
+class UserFunction:
     """A user's function, `target`. With `batch`, it takes a list of events."""
 
     def __init__(self, function: Callable[..., Any], *, batch: bool = False) -> None:

@@ -20,10 +20,10 @@ _ALLOWED: Final = frozenset(
     {*_CHANGES, "SELECT", "WITH", "TABLE", "VALUES", "DO", "SHOW", "DESCRIBE", "DESC", "EXPLAIN"}
 )
 
-ENDS: Final = "the receiver ends the transaction: return to commit, raise to roll back, or use begin_nested()"
+WHY_NO_COMMIT: Final = "the receiver ends the transaction: return to commit, raise to roll back, or use begin_nested()"
 _DDL: Final = "DDL commits the transaction: change tables in a migration"
 _REASONS: Final = {
-    **dict.fromkeys(("COMMIT", "ROLLBACK", "BEGIN", "START", "XA"), ENDS),
+    **dict.fromkeys(("COMMIT", "ROLLBACK", "BEGIN", "START", "XA"), WHY_NO_COMMIT),
     **dict.fromkeys(("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"), _DDL),
     "CALL": "a procedure can commit the transaction: run its statements, or make it a stored function",
     "SET": "other events share the connection's settings: only @variables may be set; see the hint SET_VAR",
@@ -72,7 +72,7 @@ class Savepoint:
     rollbacks: int = 0
 
 
-class Guard:
+class StatementGuard:
     """Checks the statements of one call of a handler, for a session with `sql_mode`.
 
     `unflushed` returns the ids of the objects that the ORM session has yet to write, or None while the session itself
@@ -80,7 +80,9 @@ class Guard:
     """
 
     def __init__(self, sql_mode: str) -> None:
-        self.opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
+        self.quoted_or_comment = _opaque(
+            backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode
+        )
         self.unflushed: Callable[[], frozenset[int] | None] = frozenset
         self._savepoints: dict[str, Savepoint] = {}
         self._variables: set[str] = set()
@@ -92,7 +94,7 @@ class Guard:
         `inside` are the savepoints that the sending task or thread has set or inherited. Return the new savepoint if
         the statement sets one, and otherwise None.
         """
-        code = self.opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
+        code = self.quoted_or_comment.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _FILE.search(code):
@@ -113,7 +115,7 @@ class Guard:
     def _note(self, sql: str, code: str) -> None:
         self._locks |= "GET_LOCK" in code
         if "@" in code:
-            quoted = self.opaque.pattern
+            quoted = self.quoted_or_comment.pattern
             variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
             self._variables.update(filter(None, re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)))
 
@@ -136,7 +138,7 @@ class Guard:
             savepoint.rollbacks += 1
         return None
 
-    def resets(self) -> list[str]:
+    def reset_statements(self) -> list[str]:
         """Return the statements that remove the @variables and named locks of the checked statements."""
         statements = ["DO RELEASE_ALL_LOCKS()"] if self._locks else []
         if self._variables:
@@ -144,7 +146,7 @@ class Guard:
         return statements
 
 
-def writes(sql: str) -> bool:
+def is_write(sql: str) -> bool:
     """Whether a statement can change rows."""
     return _writes(_opaque(backslashes=True, ansi=False).sub(" ", sql).upper())
 

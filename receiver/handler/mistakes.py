@@ -16,7 +16,7 @@ ACCEPT_VARIABLE: Final = "RECEIVER_ACCEPT_OUTSIDE_WRITES"
 _log: Final = get_logger(__name__)
 
 
-class Kind(StrEnum):
+class MistakeKind(StrEnum):
     """The kinds of mistake. The values are stored in `receiver_state`, so they must not change."""
 
     OUTSIDE_WRITE = "outside_write"
@@ -27,7 +27,7 @@ class Kind(StrEnum):
 
 
 _TEXTS: Final = {
-    Kind.OUTSIDE_WRITE: (
+    MistakeKind.OUTSIDE_WRITE: (
         "Your handler writes through another connection",
         (
             "These rows do not commit with the result, so they can be doubled or lost. Write them through"
@@ -35,15 +35,15 @@ _TEXTS: Final = {
             f" sync_to_async. If it is intended, set {ACCEPT_VARIABLE}=1."
         ),
     ),
-    Kind.LATE_WRITE: (
+    MistakeKind.LATE_WRITE: (
         "Your handler used its transaction after it had returned,",
         "The result is stored without this write. Await every task, and join every thread, before you return.",
     ),
-    Kind.LATE_TASK: (
+    MistakeKind.LATE_TASK: (
         "Your handler calls outbox.submit after its COMMIT,",
         "The result is stored without this task. Call outbox.submit in the handler itself, and not in on_commit.",
     ),
-    Kind.SAME_HANDLER: (
+    MistakeKind.SAME_HANDLER: (
         "A receiver with another name, on the same queue and database, also uses your handler",
         (
             "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"
@@ -52,7 +52,7 @@ _TEXTS: Final = {
             " for good, and run `receiver bind` with the new name."
         ),
     ),
-    Kind.LEFT_OUT: (
+    MistakeKind.LEFT_OUT: (
         "After `receiver bind`, the receiver has run for a while without your handler",
         (
             "Results of that time are stored without your rows. To add these, run `receiver reprocess` with a function"
@@ -65,7 +65,7 @@ _TEXTS: Final = {
 class Mistake(NamedTuple):
     """A kind of mistake and its place: a `file:number` in the user's code, or the name of the handler."""
 
-    kind: Kind
+    kind: MistakeKind
     line: str
 
     @property

@@ -23,9 +23,9 @@ class Origin:
     """Tells apart those who get the same event, such as two subscriptions."""
     event_id: str | None = None
     """None for a batch function."""
-    numbers: defaultdict[str, count[int]] = field(default_factory=lambda: defaultdict(count))
+    task_counters: defaultdict[str, count[int]] = field(default_factory=lambda: defaultdict(count))
     """Counts the call's tasks by their names."""
-    over: bool = False
+    has_ended: bool = False
     """Code that the call has started can outlive it. Its tasks then have nothing to do with the event."""
 
 

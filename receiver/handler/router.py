@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
-from receiver.handler.function import Function, unsuitable
+from receiver.handler.function import UserFunction, why_not_a_handler
 from receiver.inbox.outcome import NoRoute as NoRoute  # noqa: PLC0414 - exported
 
 if TYPE_CHECKING:
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-OTHERS: Final = "*"
+OTHER_TYPES: Final = "*"
 STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
 
 
-class Conclude(Protocol):
+class FollowUpWriter(Protocol):
     """The last step of a transaction. Its events are `replayed` if one of them was stored before a restore."""
 
     async def __call__(self, transaction: mysql.Transaction, events: Sequence[Event], *, replayed: bool) -> None:
@@ -41,7 +41,7 @@ class Router:
     """
 
     def __init__(self) -> None:
-        self._routes: dict[str, dict[str, Function | None]] = {}
+        self._routes: dict[str, dict[str, UserFunction | None]] = {}
         caller = sys._getframe(1)  # noqa: SLF001 - the documented way
         while caller.f_back is not None and caller.f_locals.get("self") is self:  # the `__init__` of a subclass
             caller = caller.f_back
@@ -60,9 +60,9 @@ class Router:
             raise ValueError(f"state: must be one or more of {', '.join(STATES)}")
 
         def add(function: F) -> F:
-            if problem := unsuitable(function):
+            if problem := why_not_a_handler(function):
                 raise TypeError(f"the function for {', '.join(types)} {problem}")
-            self._add(types, states, Function(function, batch=batch))
+            self._add(types, states, UserFunction(function, batch=batch))
             return function
 
         return add
@@ -85,21 +85,21 @@ class Router:
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
-            await run(function, call, [self._shown(event)])
-        self._conclude_one(call.dbapi.transaction, event)
+            await run(function, call, [self._prepare_event(event)])
+        self._schedule_follow_ups(call.dbapi.transaction, event)
 
-    def _shown(self, event: Event) -> Event:
+    def _prepare_event(self, event: Event) -> Event:
         """Return an event as its function gets it."""
         return event
 
-    def _concluder(self) -> Conclude | None:
+    def _follow_up_writer(self) -> FollowUpWriter | None:
         """Return what writes the rows that follow from a store's results, after their calls. Only an App has such."""
 
-    def _conclude_one(self, transaction: mysql.Transaction, event: Event) -> None:
+    def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
         """Have those rows written for an event that a wrapping handler has routed."""
 
-    def _function_for(self, event: Event) -> Function | None:
-        by_state = self._routes.get(event.handler or OTHERS, self._routes.get(OTHERS))
+    def _function_for(self, event: Event) -> UserFunction | None:
+        by_state = self._routes.get(event.handler or OTHER_TYPES, self._routes.get(OTHER_TYPES))
         if by_state is None:
             raise NoRoute
         return by_state.get(event.state)
@@ -108,11 +108,11 @@ class Router:
         """Whether `ignore` has named the event's type itself."""
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
-    def _expect(self, name: str) -> None:
+    def _declare_type(self, name: str) -> None:
         """Know a type of task, so that its results are just stored while it has no function."""
         self._routes.setdefault(name, {})
 
-    def _add(self, types: Iterable[str], states: Iterable[str], function: Function | None) -> None:
+    def _add(self, types: Iterable[str], states: Iterable[str], function: UserFunction | None) -> None:
         wanted = [(name, state) for name in types for state in states]
         for name, state in wanted:
             if state in self._routes.get(name, {}):
@@ -122,19 +122,19 @@ class Router:
             self._routes.setdefault(name, {})[state] = function
 
 
-def route(router: Router, event: Event) -> Function | None:
+def route(router: Router, event: Event) -> UserFunction | None:
     """Return the function for an event, or None if it needs no call. Raises NoRoute."""
     return router._function_for(event)  # noqa: SLF001 - hidden from users only
 
 
 def shown_to(router: Router, events: Iterable[Event]) -> list[Event]:
     """Return events as a router's functions get them."""
-    return [router._shown(event) for event in events]  # noqa: SLF001 - hidden from users only
+    return [router._prepare_event(event) for event in events]  # noqa: SLF001 - hidden from users only
 
 
-def concluder_of(router: Router) -> Conclude | None:
+def concluder_of(router: Router) -> FollowUpWriter | None:
     """Return the last step for the transactions of one store."""
-    return router._concluder()  # noqa: SLF001 - hidden from users only
+    return router._follow_up_writer()  # noqa: SLF001 - hidden from users only
 
 
 def has_batches(handler: object) -> bool:

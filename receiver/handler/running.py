@@ -25,11 +25,11 @@ from receiver.handler.transaction import OnlyAsync
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.handler.function import Function
+    from receiver.handler.function import UserFunction
     from receiver.handler.transaction import CallScope
 
 
-async def run(function: Function, call: CallScope, events: list[Event]) -> None:
+async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:
     """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel."""
     argument, moved = events if function.batch else events[0], function in call.moved
     in_thread = moved if function.is_async else not moved
@@ -53,7 +53,7 @@ async def run(function: Function, call: CallScope, events: list[Event]) -> None:
         await greenlet_spawn(call.flush)
 
 
-def _on_loop(function: Function, call: CallScope, argument: object) -> object:
+def _on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
     if function not in call.moved:
         return function.target(call.transaction, argument)
     if (earlier := call.moved[function]) is None:
@@ -70,7 +70,7 @@ def _on_loop(function: Function, call: CallScope, argument: object) -> object:
     raise earlier
 
 
-async def _in_thread(function: Function, call: CallScope, argument: object) -> object:
+async def _in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
     results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
 
     def run() -> Context:

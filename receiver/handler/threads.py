@@ -1,7 +1,7 @@
 """The thread of a call. Each call has its own, so that no thread-local value reaches another event.
 
 Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So a thread can be
-`kept` until the transaction's outcome is known. It then runs all blocking work of its call: the function, Django's
+`keep_alive` until the transaction's outcome is known. It then runs all blocking work of its call: the function, Django's
 async methods, and the callbacks after the COMMIT.
 """
 
@@ -27,20 +27,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NAME: Final = "receiver-handler"
+THREAD_NAME: Final = "receiver-handler"
 """The name of a call's thread. `handed` skips threads with this name, because their jobs already get the context."""
 
-MOST: Final = 512
+MAX_THREADS: Final = 512
 """How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
 
-_places: Final = threading.BoundedSemaphore(MOST)
+_thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 
 
 class HandlerThread(Executor):
-    """Runs jobs in order. The thread starts with a job, and ends with the last one unless it is `kept`."""
+    """Runs jobs in order. The thread starts with a job, and ends with the last one unless it is `keep_alive`."""
 
     def __init__(self) -> None:
-        self.kept = False
+        self.keep_alive = False
         self._closed = self._in_function = False
         self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
         self._lock = threading.Lock()
@@ -66,12 +66,14 @@ class HandlerThread(Executor):
 
         def done(*outcome: Any) -> None:
             self._in_function = False
-            _places.release()
+            _thread_slots.release()
             with suppress(RuntimeError):  # the event loop is closed
                 loop.call_soon_threadsafe(tell, outcome)
 
-        if not _places.acquire(blocking=False):
-            raise NotAllowed(f"{MOST} earlier calls have never returned: give them a timeout, and restart the receiver")
+        if not _thread_slots.acquire(blocking=False):
+            raise NotAllowed(
+                f"{MAX_THREADS} earlier calls have never returned: give them a timeout, and restart the receiver"
+            )
         self._in_function = True
         self.add(partial(copy_context().run, function), done)
         try:
@@ -95,7 +97,7 @@ class HandlerThread(Executor):
             if not future.cancelled():
                 future.set_result(value) if error is None else future.set_exception(error)
 
-        self.kept = True
+        self.keep_alive = True
         self.add(job, done)
         return future
 
@@ -106,7 +108,7 @@ class HandlerThread(Executor):
             if self._thread is not None:
                 self._wake.put(None)
                 return
-            thread = self._thread = threading.Thread(target=self._work, name=NAME, daemon=True)
+            thread = self._thread = threading.Thread(target=self._work, name=THREAD_NAME, daemon=True)
         try:
             thread.start()  # outside of the lock, for which the new thread would first have to wait
         except RuntimeError as error:  # the system allows no more threads
@@ -133,7 +135,7 @@ class HandlerThread(Executor):
     def _work(self) -> None:
         while True:
             with self._lock:
-                if not self._jobs and (self._closed or not self.kept):
+                if not self._jobs and (self._closed or not self.keep_alive):
                     self._thread = None
                     break
             if self._jobs:

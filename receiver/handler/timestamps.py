@@ -3,7 +3,7 @@
 The driver drops the zone, and MySQL reads the remaining digits in the session's zone. In a TIMESTAMP, that gives
 another instant. A DATETIME has no zone and must keep the digits that it is given, so no literal suits both types.
 Therefore each literal is first followed by a marker: a comment with its UTC time. When the statement is complete,
-`Marked` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP.
+`MarkedStatement` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
 _CLAUSES: Final = frozenset({"select", "set", "update", "from", "on", "where", "having", "order", "union"})
 
 
-def marked(literal: str, value: datetime) -> str:
+def add_marker(literal: str, value: datetime) -> str:
     """Append a marker with the UTC time of `value` to the driver's literal of that datetime."""
     return f"{literal}{MARK}{value.astimezone(UTC).replace(tzinfo=None)}*/"
 
 
-class Marked:
-    """A statement that contains markers. The regex `opaque` matches its strings, quoted names and comments."""
+class MarkedStatement:
+    """A statement that contains markers. The regex `quoted_or_comment` matches its strings, quoted names and comments."""
 
     def __init__(self, sql: str, opaque: re.Pattern[str]) -> None:
         self._sql = sql

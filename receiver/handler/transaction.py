@@ -22,7 +22,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
-from receiver.handler.guard import ENDS, NotAllowed
+from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed
 from receiver.handler.origin import Origin
 from receiver.handler.threads import HandlerThread
 from receiver.handler.values import bound, text_clause
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.mysql.connection.session import Application
     from orbit.protocol.events.event import Event
-    from receiver.handler.function import Function
+    from receiver.handler.function import UserFunction
     from receiver.handler.mistakes import Mistake, Mistakes
-    from receiver.inbox.calls import Ending
+    from receiver.inbox.calls import TransactionOutcome
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
@@ -148,8 +148,8 @@ def young_collections() -> int:
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
-    In a `strict` call, a write through another connection is refused, and not only reported. The callbacks in `at_end`
-    run when the handler has ended, and can fail the event. Those in `at_outcome` run in a copy of `context` when the
+    In a `strict` call, a write through another connection is refused, and not only reported. The callbacks in `end_callbacks`
+    run when the handler has ended, and can fail the event. Those in `outcome_callbacks` run in a copy of `context` when the
     transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
 
     `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse,
@@ -164,14 +164,14 @@ class CallScope:
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
         self.strict = self.returned = self.succeeded = False
-        self.at_end: list[Callable[[], object]] = []
-        self.at_outcome: list[tuple[Callable[[Ending], object], bool]] = []
+        self.end_callbacks: list[Callable[[], object]] = []
+        self.outcome_callbacks: list[tuple[Callable[[TransactionOutcome], object], bool]] = []
         self.context = copy_context()
         self.thread = HandlerThread()
         self.origin = Origin()
-        self.loan: Any = None
-        self.moved: dict[Function, Exception | None] = {}
-        self.misplaced: tuple[Function, Exception | None] | None = None
+        self.django_state: Any = None
+        self.moved: dict[UserFunction, Exception | None] = {}
+        self.misplaced: tuple[UserFunction, Exception | None] | None = None
         self.collections = young_collections()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
@@ -206,7 +206,7 @@ class CallScope:
 
     def close(self) -> None:
         """End what has lasted for the call's callbacks."""
-        self.origin.over = True
+        self.origin.has_ended = True
         self.thread.close()
 
     def still_held(self) -> set[int]:
@@ -268,7 +268,7 @@ class CallScope:
     def keep_thread_for_listeners(self) -> None:
         """Keep the thread of a plain function alive, so that SQLAlchemy's listeners see its thread-local values."""
         if self.dbapi.blocking and self._has_listeners:
-            self.thread.kept = True
+            self.thread.keep_alive = True
 
     async def prepare(self) -> None:
         """Do the half of `Session.commit` that comes before the COMMIT: `before_commit`, and the last flush."""
@@ -278,7 +278,7 @@ class CallScope:
             first_half = (session.get_transaction() or Session.begin(session))._prepare_impl  # noqa: SLF001
             await (self.thread.run(first_half) if self.dbapi.blocking else greenlet_spawn(first_half))
 
-    def _finish(self, ending: Ending) -> None:
+    def _finish(self, ending: TransactionOutcome) -> None:
         """Commit or roll back SQLAlchemy's objects as MySQL has done, so that their listeners run.
 
         After an unconfirmed COMMIT of a successful call, the session is only closed, because the outcome is unknown.
@@ -301,10 +301,10 @@ class CallScope:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
         self.returned = returned
         await self.dbapi.end()
-        for action in self.at_end:
+        for action in self.end_callbacks:
             action()
         if listened := self._has_listeners:
-            self.at_outcome.insert(0, (self._finish, self.dbapi.blocking))
+            self.outcome_callbacks.insert(0, (self._finish, self.dbapi.blocking))
         # After a timeout, a thread can still be using the session.
         if returned and "session" in vars(self):
             if self.session.new or self.session.dirty or self.session.deleted:
@@ -374,10 +374,10 @@ class _NeverEnds:
     sync_session = _only_async("sync_session")
 
     def commit(self) -> NoReturn:
-        self.dbapi.refuse(f"commit() is refused, because {ENDS}")
+        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
 
     def rollback(self) -> NoReturn:
-        self.dbapi.refuse(f"rollback() is refused, because {ENDS}")
+        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}")
 
     def close(self) -> NoReturn:
         self.dbapi.close()

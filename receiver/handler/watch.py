@@ -16,16 +16,16 @@ from sqlalchemy import Engine, event
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
 from receiver.handler.awaits import watch_awaits
-from receiver.handler.current import CURRENT
+from receiver.handler.background_work import HANDED, lines_of, watch_threads
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.dbapi import Cursor
-from receiver.handler.guard import NotAllowed, writes
-from receiver.handler.handed import HANDED, lines_of, watch_threads
-from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.guard import NotAllowed, is_write
+from receiver.handler.mistakes import Mistake, MistakeKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from receiver.handler.function import Function
+    from receiver.handler.function import UserFunction
     from receiver.handler.transaction import CallScope
 
 _OUTSIDE: Final = (
@@ -44,12 +44,12 @@ def watch() -> None:
         _watch_django()
 
 
-def late_write(call: CallScope, function: Function) -> None:
+def late_write(call: CallScope, function: UserFunction) -> None:
     """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
         line = _line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
-        call.report(Mistake(Kind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
+        call.report(Mistake(MistakeKind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
 
 
 @cache
@@ -82,10 +82,10 @@ def _check(cursor: Any, sql: str) -> None:
 
     In a strict call, raise NotAllowed instead, unless it is too late to keep the event from being stored.
     """
-    call, handed = CURRENT.get(), None
+    call, handed = CURRENT_CALL.get(), None
     if call is None and (handed := HANDED.get()) is not None:
         call = handed.call
-    if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not writes(sql):
+    if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not is_write(sql):
         return
     # Only the server knows whether two addresses are the same.
     server = database = None
@@ -98,13 +98,13 @@ def _check(cursor: Any, sql: str) -> None:
     if handed is None:
         if call.strict and not call.succeeded:
             call.dbapi.refuse(_OUTSIDE)
-        call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call)))
+        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _line(call)))
         return
     if call.strict and not call.dbapi.ended:
         call.dbapi.fail(refusal := NotAllowed(_OUTSIDE))
         if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost
             raise refusal
-    call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call, handed.lines)))
+    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _line(call, handed.lines)))
 
 
 def _line(call: CallScope, handed_at: Sequence[str] = ()) -> str:

@@ -33,16 +33,16 @@ T = TypeVar("T")
 
 HANDLER_S: Final = 4.0
 """A timeout only counts as the handler's failure if the call had at least this many seconds."""
-GROUP_S: Final = 0.25
+GROUP_TARGET_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
-"""The handler should need GROUP_S for a whole group, and is interrupted after GROUP_LIMIT_S. The limit is short,
+"""The handler should need GROUP_TARGET_S for a whole group, and is interrupted after GROUP_LIMIT_S. The limit is short,
 because other transactions wait only 2 s for the rows that the handler has locked."""
 MOST_CALLS: Final = 64
 """The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
 groups at once are faster: MySQL works for one group while the handler runs for another."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. The client enforces it, because MySQL's lock timeout is at least 1 s."""
-COMMIT_S: Final = 0.25
+COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
@@ -59,7 +59,7 @@ _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is no
 _log: Final = get_logger(__name__)
 
 
-class Ending(NamedTuple):
+class TransactionOutcome(NamedTuple):
     """How a transaction has ended. `committed` is None if its COMMIT got no answer.
 
     Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
@@ -97,7 +97,7 @@ class Dispatcher(Protocol):
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Write what follows from the events after all their calls, also from those that needed none."""
 
-    async def finish(self, waiting: Sequence[Any], ending: Ending | None) -> None:
+    async def finish(self, waiting: Sequence[Any], ending: TransactionOutcome | None) -> None:
         """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
 
         With None, as after a cancellation, only free what the calls hold.
@@ -114,7 +114,7 @@ def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
     return None
 
 
-class Calls:
+class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
     In a short try, `short_s` gives the time that the handler has for an event. `returned` counts the calls that have
@@ -154,7 +154,7 @@ class Calls:
     async def transact(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
     ) -> T:
-        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the `Ending` to the waiting calls.
+        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the `TransactionOutcome` to the waiting calls.
 
         Raises HandlerFailed if a call has used up its time.
         """
@@ -169,15 +169,15 @@ class Calls:
         ending = None
         try:
             value = await self._commit(lane, work)
-            ending = Ending(committed=True)
+            ending = TransactionOutcome(committed=True)
         except CommitUnconfirmed as error:
-            ending = Ending(None, wait_sql())
+            ending = TransactionOutcome(None, wait_sql())
             if self._waiting:  # if the next try finds the events stored, nothing tells by whose transaction
                 reason = "the COMMIT got no answer; they only run if the handler is called again"
                 _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
             raise
         except Exception:
-            ending = Ending(committed=False)
+            ending = TransactionOutcome(committed=False)
             raise
         finally:
             if self._waiting:
@@ -209,7 +209,7 @@ class Calls:
             self._transaction = transaction
             self._session = await transaction.identity()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
-        end = min(self._deadline - COMMIT_S, self._now() + self._limit_s - self.took_s)
+        end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)
         async with asyncio.timeout_at(end) as limit:
             for part in parts:
                 begun = self._now()
@@ -300,7 +300,7 @@ class Pace:
         """
         return max(SHORT_TRY_S, 4 * max(self._event_s, self._last_s_by_type.get(event.handler, 0.0)))
 
-    def learn(self, calls: Calls, error: Exception | None) -> None:
+    def learn(self, calls: HandlerCalls, error: Exception | None) -> None:
         """Learn from a transaction that has ended, perhaps with an error."""
         if len(self._last_s_by_type) > _MOST_TYPES:
             self._last_s_by_type.clear()
@@ -309,9 +309,9 @@ class Pace:
             self._event_s = calls.took_s / calls.done
         if error is None and calls.done:
             most = min(LARGEST_GROUP, MOST_CALLS * calls.done // max(calls.returned, 1))
-            self.group_size = min(most, 2 * self.group_size, int(GROUP_S / max(self._event_s, 1e-6)))
+            self.group_size = min(most, 2 * self.group_size, int(GROUP_TARGET_S / max(self._event_s, 1e-6)))
         elif calls.overrun is not None:
-            self.group_size = int(calls.done * GROUP_S / GROUP_LIMIT_S)
+            self.group_size = int(calls.done * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain
             self.group_size //= 2
         self.group_size = max(1, self.group_size)

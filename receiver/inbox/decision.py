@@ -50,13 +50,13 @@ class TryResult(NamedTuple):
 
     If a whole transaction has failed, `group` is the number of its events. `suspect` says what the handler was doing at
     that moment: it is the number of events in the running call if this event was among them, 0 if it was not, and None
-    if no call was running. `followed` is true if a later event of the same task waits in the queue.
+    if no call was running. `has_later_event` is true if a later event of the same task waits in the queue.
     """
 
     verdict: Applied | Exception
     group: int = 1
     suspect: int | None = None
-    followed: bool = False
+    has_later_event: bool = False
 
     @property
     def shared(self) -> bool:
@@ -89,7 +89,7 @@ class RetryState:
     short_try: bool = False
     """Whether the handler's call for this event is interrupted as soon as it takes unusually long."""
 
-    def note(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
+    def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure.
 
         Return None, and count nothing, after any other result, a `shared` failure, or a timeout in the queue.
@@ -190,7 +190,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
         return False
     # An event in doubt may be blocked by its own earlier COMMIT. And if a later event of the task waits in the queue, a
     # release would let it overtake this event.
-    if not state.epoch or state.in_doubt or result.followed:
+    if not state.epoch or state.in_doubt or result.has_later_event:
         return False
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or (state.short_try and failure.reason == BUDGET_SPENT)
 

@@ -62,7 +62,7 @@ class Health:
         """For how many seconds the oldest event has been in doubt; 0 without any."""
         return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
 
-    def failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
+    def record_failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
         """Begin an outage, unless one has begun already. Only the failure that begins it is logged."""
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
@@ -71,7 +71,7 @@ class Health:
             _log.warning("database unavailable", **facts, paused=True)
             self._begin_outage()
 
-    def unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
+    def record_unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
         """Record a failure after which it is unknown whether `event` is committed. A group's failure counts once."""
         if len(self.in_doubt) < IN_DOUBT_MAX:
             self.in_doubt.setdefault(event.event_id, time.monotonic())
@@ -81,16 +81,16 @@ class Health:
             _log.warning("database does not confirm commits", unconfirmed=self._doubts, paused=True)
             self._begin_outage()
 
-    def stored(self, event_ids: Iterable[str]) -> None:
+    def record_stored(self, event_ids: Iterable[str]) -> None:
         """Record that events were stored.
 
         Only this makes the waits between probes short again. Otherwise, a database that passes the probe but fails
         every event would cost many events an attempt.
         """
         self._idle, self._probes, self._doubts = False, 0, 0
-        self.settled(event_ids)
+        self.record_settled(event_ids)
 
-    def settled(self, event_ids: Iterable[str]) -> None:
+    def record_settled(self, event_ids: Iterable[str]) -> None:
         """Record that the outcome of these events is known."""
         for event_id in event_ids if self.in_doubt else ():
             self.in_doubt.pop(event_id, None)
@@ -110,7 +110,7 @@ class Health:
                 if self._idle and not self.outage:
                     await ping()
             except NotCommitted as error:
-                self.failed(error)
+                self.record_failed(error)
 
     async def until_available(self, probe: Callable[[Event | None, int], Awaitable[bool]]) -> None:
         """Call `probe` with growing pauses until it returns true, and then end the outage.

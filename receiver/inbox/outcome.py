@@ -119,7 +119,7 @@ class VersionConflict(EventRefused):
         return f"version {self.task_version} of task {self.task_id} came from an event other than {self.event_id}"
 
 
-REPAIR_HANDLER: Final = "repair your task or handler; if you change its code, restart this process"
+FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code, restart this process"
 """The advice after HandlerFailed. Changed code needs a restart, because a running receiver has imported the old code.
 """
 
@@ -192,7 +192,7 @@ class Undecided(Exception):
         return f"{self.outcome}: {self.failure}"
 
 
-def facts_of(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
+def failure_log_fields(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
     """Return the log fields that describe a failure of the database."""
     name = type(failure).__name__
     return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}

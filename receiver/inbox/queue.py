@@ -27,7 +27,7 @@ from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import log_each
 from receiver.inbox.attempts import ATTEMPTS
-from receiver.inbox.calls import Calls, Pace, refusal
+from receiver.inbox.calls import HandlerCalls, Pace, refusal
 from receiver.inbox.decision import (
     LARGEST_GROUP,
     Acknowledge,
@@ -41,8 +41,8 @@ from receiver.inbox.decision import (
     decide,
 )
 from receiver.inbox.health import Health
-from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, facts_of
-from receiver.inbox.store import CALL_S
+from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
+from receiver.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Sequence
@@ -88,7 +88,7 @@ class Entry(RetryState):
         """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""
         left_s = self.deadline - now - delay_s
         self.not_before = now + delay_s
-        self.start_by = self.not_before + max(left_s - CALL_S - 1, left_s / 10)
+        self.start_by = self.not_before + max(left_s - STORE_TIMEOUT_S - 1, left_s / 10)
 
 
 class Observer(Protocol):
@@ -117,7 +117,7 @@ class InboxQueue:
         store: Store,
         transactions: int = 1,
         *,
-        budget_s: float = CALL_S,
+        budget_s: float = STORE_TIMEOUT_S,
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
         in_order: bool = False,
@@ -156,7 +156,7 @@ class InboxQueue:
         """Whether stored events are passed to a handler."""
         return self._store.on_result is not None
 
-    def knows(self, event: Event) -> bool:
+    def knows_task_type(self, event: Event) -> bool:
         """Whether the type of the event's task is no reason to refuse it."""
         return refusal(self._store.on_result, event) is None
 
@@ -170,7 +170,7 @@ class InboxQueue:
         caller, left, now = _Caller(), len(entries), lease_clock.now()
         for entry in entries:
             entry.caller = caller
-            entry.low_priority |= not self.knows(entry.event)
+            entry.low_priority |= not self.knows_task_type(entry.event)
             entry.schedule(now)
             if self._observer is not None and not entry.low_priority:
                 self._observer.arrived(entry.event)
@@ -274,13 +274,13 @@ class InboxQueue:
         self._waiting.extendleft(reversed(passed))
         return group
 
-    def _calls(self, group: list[Entry], deadline: float) -> Calls | None:
+    def _calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
         short_s = self._pace[False].short_try_s if all(one.short_try for one in group) else None
-        return Calls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
+        return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
-    async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:
+    async def _try(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         events = [one.event for one in group]
         ATTEMPTS.set({one.event.event_id: one.attempt for one in group})  # this coroutine has a task of its own
         discarded: set[str] = set()
@@ -292,7 +292,7 @@ class InboxQueue:
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
         return [Discarded() if one.event_id in discarded else next(verdicts) for one in events]
 
-    def _ended(self, calls: Calls | None, task: asyncio.Task[list[Verdict]]) -> None:
+    def _ended(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
         group = self._running.pop(task)
         error: Exception | None = None
         try:
@@ -313,7 +313,7 @@ class InboxQueue:
         # After the callers have had their turn, so that their next events can join the next group.
         asyncio.get_running_loop().call_soon(self._start)
 
-    def _failed(self, group: list[Entry], calls: Calls | None, error: Exception) -> None:
+    def _failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
             facts = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
             rows = [{"event_id": one.event.event_id, "task_id": one.event.task_id, **facts} for one in group]
@@ -375,25 +375,30 @@ class InboxQueue:
         self._waiting.extendleft(reversed(again))
         for (caller, decision), decided in final.items():
             if isinstance(decision, Pause) and decided[0].epoch:
-                self.health.failed(decision.error)
+                self.health.record_failed(decision.error)
             elif isinstance(decision, Acknowledge):
-                self.health.stored(one.event.event_id for one in decided)
+                self.health.record_stored(one.event.event_id for one in decided)
             caller.decided.put_nowait((decision, decided))
 
     def _note(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
-        failure = entry.note(result)
+        failure = entry.count_failure(result)
         # A group's failure counts here too: its events may wait for the locks of their own stalled COMMIT.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
-            self.health.unconfirmed(entry.event, result.verdict)
+            self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.shared:
-            self.health.settled([entry.event.event_id])
+            self.health.record_settled([entry.event.event_id])
         return failure
 
 
 def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s: float) -> None:
     outcome = Outcome.UNCONFIRMED if entry.in_doubt else Outcome.UNAVAILABLE
-    row = {"event_id": entry.event.event_id, "outcome": str(outcome), "tries": entry.tries, **facts_of(failure)}
+    row = {
+        "event_id": entry.event.event_id,
+        "outcome": str(outcome),
+        "tries": entry.tries,
+        **failure_log_fields(failure),
+    }
     # A lost connection says nothing about the event. If the database is away, another line says so once.
     level = "debug" if failure.kind is Kind.RECONNECT and not entry.in_doubt else "warning"
     log_each(__name__, level, "trying event again", [row | {"delay_s": round(delay_s, 3)}])

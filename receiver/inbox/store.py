@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
-from receiver.inbox.calls import Calls, refusal
+from receiver.inbox.calls import HandlerCalls, refusal
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import (
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.calls import Dispatcher
 
-CALL_S: Final = 5.0
+STORE_TIMEOUT_S: Final = 5.0
 """The time limit of one transaction."""
 
 ROUNDS: Final = 3
@@ -91,7 +91,7 @@ class Store:
         # For how many more groups duplicates, and stale events, are expected.
         self._lookups = self._compares = 0
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S) -> Applied:
+    async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
 
         When this returns, the event is committed, so the delivery may be acknowledged. `applied` is false if the view
@@ -109,13 +109,13 @@ class Store:
         Safe to cancel. During COMMIT, the outcome is then unconfirmed; before it, nothing is stored.
         """
         deadline = asyncio.get_running_loop().time() + budget_s
-        calls = None if self.on_result is None else Calls(self.on_result, deadline)
+        calls = None if self.on_result is None else HandlerCalls(self.on_result, deadline)
         (verdict,) = await self.apply_group([event], deadline, calls)
         if isinstance(verdict, Exception):
             raise verdict
         return verdict
 
-    async def apply_group(self, events: Sequence[Event], deadline: float, calls: Calls | None) -> list[Verdict]:
+    async def apply_group(self, events: Sequence[Event], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         """Store events of different tasks together, until `deadline` on the loop's clock.
 
         Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
@@ -137,7 +137,9 @@ class Store:
             failure = error
         raise await self._explained(failure, deadline)
 
-    async def _reconcile(self, records: Sequence[Record], deadline: float, calls: Calls | None) -> dict[str, Verdict]:
+    async def _reconcile(
+        self, records: Sequence[Record], deadline: float, calls: HandlerCalls | None
+    ) -> dict[str, Verdict]:
         """Write the events as if all were new. After error 1062, compare digests and write the rest."""
         lookup, compare = self._lookups > 0, self._compares > 0
         self._lookups, self._compares = self._lookups - lookup, self._compares - compare
@@ -189,7 +191,7 @@ class Store:
         }
 
     async def write(
-        self, records: Sequence[Record], calls: Calls | None, transaction: Transaction, *, compare: bool
+        self, records: Sequence[Record], calls: HandlerCalls | None, transaction: Transaction, *, compare: bool
     ) -> dict[str, Verdict]:
         """Run the statements of the transaction.
 
@@ -267,7 +269,7 @@ class Store:
         reason = "; ".join(str(problem) for problem in problems)
         return NotCommitted(failure.errno, Kind.CONFIGURATION, Stage.WORKING, reason)
 
-    async def recorded(self, event_ids: Sequence[str], *, budget_s: float = CALL_S) -> set[str]:
+    async def recorded(self, event_ids: Sequence[str], *, budget_s: float = STORE_TIMEOUT_S) -> set[str]:
         """Return the ids of those events that are in the inbox. An old session may still commit one of the others.
 
         Without any ids, this only shows that the inbox can be read. Raises NotCommitted. Safe to cancel.

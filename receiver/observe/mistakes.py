@@ -13,7 +13,7 @@ import msgspec
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.named import is_named
-from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.mistakes import Mistake, MistakeKind
 from receiver.records import state
 from receiver.records.access import Rows, if_migrated
 
@@ -85,9 +85,9 @@ async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Seq
 
     with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
         if before is None and (other := await twin(lane, settings, earlier_names)):
-            await note(lane, settings, Kind.SAME_HANDLER, other)
+            await note(lane, settings, MistakeKind.SAME_HANDLER, other)
         if before == "":
-            await note(lane, settings, Kind.LEFT_OUT)
+            await note(lane, settings, MistakeKind.LEFT_OUT)
         await lane.run(work, budget_s=state.CALL_S)
 
 
@@ -104,7 +104,7 @@ async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[st
     return next((other for other, name in found if is_named(settings.handler, name)), None)
 
 
-async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) -> None:
+async def note(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others: str) -> None:
     """Log and record a mistake in the configuration, under this receiver's name and the names in `others`.
 
     This receiver's name may be mistyped, and then nobody reads its status.
@@ -125,10 +125,10 @@ async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Rec
     found = []
     for row in await state.with_prefix(lane, settings.scope, _PREFIX, MOST):
         try:
-            kind, line, event_id = msgspec.json.decode(row.value, type=tuple[Kind, str, str])
+            kind, line, event_id = msgspec.json.decode(row.value, type=tuple[MistakeKind, str, str])
         except msgspec.MsgspecError:
             continue  # another version has written it
-        if not (kind is Kind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
+        if not (kind is MistakeKind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
             found.append(Recorded(Mistake(kind, line), event_id, row.updated_at))
     return found
 

@@ -174,7 +174,7 @@ class Monitor:
         """
         try:
             asked = list(islice(self.health.in_doubt, LOOK_UP))
-            self.health.settled(await self._store.recorded(asked, budget_s=ANSWER_S))
+            self.health.record_settled(await self._store.recorded(asked, budget_s=ANSWER_S))
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
                 return f"no answer within {ANSWER_S:.0f} s"

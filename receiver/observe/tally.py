@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.distribution import Distribution
 from orbit.runtime.logs import get_logger
-from receiver.inbox.outcome import REPAIR_HANDLER, Outcome
+from receiver.inbox.outcome import FIX_HANDLER_ADVICE, Outcome
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -127,7 +127,9 @@ class Tally:
         self._failures_in_a_row += new
         if new and self._failures_in_a_row == FAILURES:
             # The message says more than is known, but users' alerts match it.
-            _log.error("handler fails for every event", reason=cause, new_events_in_a_row=FAILURES, todo=REPAIR_HANDLER)
+            _log.error(
+                "handler fails for every event", reason=cause, new_events_in_a_row=FAILURES, todo=FIX_HANDLER_ADVICE
+            )
 
     def stored(self, event: Event, applied: Applied, begun: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""

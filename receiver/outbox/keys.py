@@ -39,7 +39,7 @@ class DerivedKey(str):
 
 def key_for(name: str) -> str:
     """Return the key for a task of this name that has none. Raises NotDerivable."""
-    if (origin := ORIGIN.get()) is None or origin.over:
+    if (origin := ORIGIN.get()) is None or origin.has_ended:
         return new_id()
     if origin.event_id is None:
         raise NotDerivable(
@@ -47,7 +47,7 @@ def key_for(name: str) -> str:
             " would run again; give each a key that follows from its event"
         )
     # Stored keys depend on this text, so it may never change.
-    return derived_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.numbers[name])}")
+    return derived_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.task_counters[name])}")
 
 
 def derived_key(text: str) -> DerivedKey:

@@ -25,7 +25,7 @@ from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.after import after_of, blocked
 from receiver.outbox.keys import DerivedKey
@@ -180,7 +180,7 @@ def queue_for(given: str | None, configured: str | None) -> str:
     """Return the id of the queue that the caller means, or NO_QUEUE. `configured` is that of Django's settings."""
     if given is not None:
         return typed_id(str(given), "queue_id")
-    if (call := CURRENT.get()) is not None:
+    if (call := CURRENT_CALL.get()) is not None:
         return call.event.queue_id
     if configured := unless_blank(os.environ, QUEUE_VARIABLE) or configured:
         return typed_id(str(configured), QUEUE_VARIABLE)

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
-from receiver.handler.current import BEFORE_TASK, CURRENT
+from receiver.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
 from receiver.handler.guard import NotAllowed
 from receiver.outbox import after
 from receiver.outbox.activity import note_write
@@ -77,15 +77,15 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     Call this directly from the function that the application has called, because the warning about an unexecuted
     statement names that function's caller.
     """
-    if (call := CURRENT.get()) is None:
-        for check in BEFORE_TASK:
+    if (call := CURRENT_CALL.get()) is None:
+        for check in BEFORE_SUBMIT_CHECKS:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     awaited = after.keys_to_find(row), row["queue_id"]
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST.set(weakref.ref(request))
     if call is not None:
-        call.at_end.append(partial(request.require, call))
+        call.end_callbacks.append(partial(request.require, call))
     insert = core_insert(row, request.take)
     insert.key, insert.awaited = row["operation_key"], awaited
     return insert

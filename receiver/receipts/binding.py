@@ -20,8 +20,8 @@ from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
 from receiver.receipts.commits import note_commit
-from receiver.receipts.runs import refusal
-from receiver.receipts.unfinished import OF_SESSIONS, WRITERS, is_write
+from receiver.receipts.pending_work import OF_SESSIONS, WRITERS, is_write
+from receiver.receipts.runs import logged_error
 
 if TYPE_CHECKING:
     from receiver.receipts.guarded import Guard
@@ -83,7 +83,7 @@ class Binding:
     def note_added(self, session: Session, state: InstanceState[Any]) -> None:
         """An instance that was flushed before has no changes any more, so a repeated call would not write it."""
         if state in self._stale:
-            raise refusal(
+            raise logged_error(
                 f"once cannot repeat a function that adds a {state.class_.__name__} from outside of it, so none of its"
                 " rows are written; create or load the instance inside the function"
             )
@@ -124,7 +124,7 @@ class Binding:
             return
         is_second_session = connection.engine is self._engine and connection in OF_SESSIONS
         if (is_second_session or connection in self._other_binds) and is_write(sql, context):
-            raise refusal(
+            raise logged_error(
                 "once: the function writes through a second session or engine, which its receipt does not cover; use"
                 " the session of once, or `engine.begin()` for a write that may be repeated"
             )

@@ -27,13 +27,13 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped
 from orbit.sdk.runner.transactions import AttemptEnded
 from orbit.sdk.usercode.functions import called, close, is_awaitable
-from receiver.handler.secrecy import has_decrypted
+from receiver.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
 from receiver.receipts.functions import identity_of
-from receiver.receipts.holders import end_earlier_holder
 from receiver.receipts.notes import NO_NOTE, OWN_KEY, Note, describe_key
-from receiver.receipts.runs import AFTER_END, Run, refusal
+from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
+from receiver.receipts.stale_sessions import end_earlier_holder
 from receiver.records import receipts
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class Call:
 
     def value_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
-        self._run.admit_call()
+        self._run.check_can_have_receipt()
         if self._transaction.is_open:
             raise self._misuse(f"was called inside a transaction, so it cannot commit; {self._transaction.if_open}")
         if self._key and (stored := self._run.finished.value_of(self._step)) is not None:
@@ -137,7 +137,7 @@ class Call:
                 finally:
                     self._transaction.roll_back(reconnect=self._has_damaged_connection)
         except AttemptEnded:
-            raise refusal(AFTER_END.format("once")) from None
+            raise logged_error(AFTER_END_MESSAGE.format("once")) from None
 
     def _account_for(self, error: BaseException) -> None:
         """Record the stop that has ended the call, and raise an interruption that a library has hidden."""
@@ -327,4 +327,4 @@ class Call:
         return self._misuse(f"got {describe_key(self._key)}, which this task has already used; each call needs its own")
 
     def _misuse(self, problem: str) -> RuntimeError:
-        return refusal(f"once: {name_of(self._function)} {problem}")
+        return logged_error(f"once: {name_of(self._function)} {problem}")

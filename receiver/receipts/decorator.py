@@ -21,7 +21,7 @@ from receiver.receipts.call import INSIDE, Call, name_of
 from receiver.receipts.content import digest_of
 from receiver.receipts.functions import identity_of
 from receiver.receipts.notes import Note
-from receiver.receipts.runs import Run, current_run, refusal
+from receiver.receipts.runs import Run, current_run, logged_error
 from receiver.receipts.values import key_text
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 # It must see what a session writes before the first step. A sender with Django loads no SQLAlchemy.
 if "sqlalchemy.orm" in sys.modules or "django" not in sys.modules:
-    import_module("receiver.receipts.unfinished")
+    import_module("receiver.receipts.pending_work")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -141,10 +141,10 @@ def _call(
             return eager.checked(partial(transaction.call_plainly, function, args, kwargs), function)
     elif outer is None:
         _refuse_iterators(function, (*args, *kwargs.values()))
-        note = Note(content=digest) if key or run.is_one_call else _note_without_key(run, function, digest)
+        note = Note(content=digest) if key or run.is_wholly_in_once else _note_without_key(run, function, digest)
         return Call(run, transaction, function, key, note).value_for(args, kwargs)
     elif key or not transaction.is_part_of(outer):
-        raise refusal(
+        raise logged_error(
             f"once: {name_of(function)} was called inside another once, with a key or in another thread, asyncio task"
             " or engine, so it cannot commit by itself; remove the outer once, and give each step a key"
         )
@@ -179,7 +179,7 @@ def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...
     """A skipped call would leave its items to the next step, and a repeated one would find them gone."""
     for argument in arguments:
         if issubclass(type(argument), Iterator):
-            raise refusal(
+            raise logged_error(
                 f"once: {name_of(function)} got a {type(argument).__name__}, which can only be read once, but the call"
                 " can be skipped or repeated; pass a list"
             )

@@ -14,8 +14,8 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 
 from receiver.receipts.commits import note_commit
-from receiver.receipts.runs import refusal
-from receiver.receipts.unfinished import WRITERS
+from receiver.receipts.pending_work import WRITERS
+from receiver.receipts.runs import logged_error
 from receiver.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class Guard:
     def require_intact(self) -> None:
         """SQLAlchemy would go on in a new transaction or on a new connection, which has no receipt."""
         if self.is_broken:
-            raise refusal(
+            raise logged_error(
                 f"once: the function has lost its transaction, so none of its rows are written; {IF_BROKEN}"
             ) from self.fatal_error
 
@@ -115,7 +115,7 @@ class Guard:
 
     def _check_options(self, _connection: object, options: dict[str, Any]) -> None:
         if "isolation_level" in options:
-            raise refusal("once: changing isolation_level would commit the function halfway; set it on the engine")
+            raise logged_error("once: changing isolation_level would commit the function halfway; set it on the engine")
 
 
 @event.listens_for(Engine, "handle_error")

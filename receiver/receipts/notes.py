@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
-from receiver.handler.secrecy import has_decrypted
+from receiver.handler.encryption_scope import has_decrypted
 from receiver.receipts.functions import still_exists
 from receiver.records.receipts import note_step_of
 

@@ -22,18 +22,18 @@ from receiver.app.exactly_once import CELERY
 from receiver.config.names import DSN_VARIABLE
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
-from receiver.receipts.finished import Finished
+from receiver.receipts.receipt_cache import Finished
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.sdk.runner.current import RunningAttempt
 
-IN_HOOK: Final = (
+IN_HOOK_MESSAGE: Final = (
     "{} cannot be used in this hook or errback, which Celery calls after its task has ended; send a task from it, or"
     " put @once directly on the errback's function"
 )
-AFTER_END: Final = "{} was called after its task had ended; let the task wait for its threads and asyncio tasks"
+AFTER_END_MESSAGE: Final = "{} was called after its task had ended; let the task wait for its threads and asyncio tasks"
 _IN_THREAD: Final = (
     "{} was called in a thread that does not know its task; start the thread's work with"
     " contextvars.copy_context().run, and wait for it in the task"
@@ -42,7 +42,7 @@ _IN_THREAD: Final = (
 _standard_log: Final = getLogger("receiver.once")
 
 
-def refusal(message: str) -> RuntimeError:
+def logged_error(message: str) -> RuntimeError:
     """Return the error for a call that writes nothing. It is also logged, because many loops catch every exception."""
     _standard_log.error("%s", message)
     return RuntimeError(message)
@@ -59,7 +59,7 @@ class Run:
         self.finished = Finished()
         self.is_retry = self.context.retry_of is not None
         """Whether the task or an operator has asked for this run, which a crash or a deploy has not."""
-        self.is_one_call = False
+        self.is_wholly_in_once = False
         """Whether the task is known to be wholly inside `once`, so that it calls no other function without a key."""
         self.places_without_key: dict[str, object] = {}
         """For each scope, the line that has called `first_time` without a key."""
@@ -92,10 +92,10 @@ class Run:
         except ValueError:
             return None
 
-    def admit_call(self, used_by: str = "once") -> None:
+    def check_can_have_receipt(self, used_by: str = "once") -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""
         if self.task_key is None:
-            raise refusal(f"{used_by} needs the task's key, which this Orbit does not send; upgrade it")
+            raise logged_error(f"{used_by} needs the task's key, which this Orbit does not send; upgrade it")
 
     def require_same_content(self, stored: str | None, given: str | None, call: str) -> None:
         """Raise Conflict if two digests differ. The attempt then commits nothing more, and cannot succeed.
@@ -115,7 +115,7 @@ class Run:
         """Record and raise the stop, if the attempt may begin no further call."""
         self.attempt.can_stop_anywhere |= is_step and self.is_idempotent
         self.check_before_commit()
-        should_give_way = is_step and self.is_idempotent and self.attempt.is_draining() and self._can_go_on_elsewhere()
+        should_give_way = is_step and self.is_idempotent and self.attempt.is_draining() and self._can_resume_elsewhere()
         if should_give_way or self.attempt.stop is GaveWay:
             raise self.attempt.record_stop(GaveWay)
 
@@ -140,7 +140,7 @@ class Run:
     def _variables(self) -> Mapping[str, str]:
         return os.environ
 
-    def _can_go_on_elsewhere(self) -> bool:
+    def _can_resume_elsewhere(self) -> bool:
         return self.context.attempt_number < self.context.max_attempts
 
 
@@ -149,13 +149,13 @@ def current_run(used_by: str = "once") -> Run | None:
     if (attempt := ATTEMPT.get()) is None:
         is_result_function = ORIGIN.get() is not None  # the inbox applies that once
         if RUNNING and not is_result_function and threading.current_thread() is not threading.main_thread():
-            raise refusal(_IN_THREAD.format(used_by))
+            raise logged_error(_IN_THREAD.format(used_by))
         return None
     if attempt not in RUNNING:
-        raise refusal(AFTER_END.format(used_by))
+        raise logged_error(AFTER_END_MESSAGE.format(used_by))
     if Run not in attempt.state:
         if attempt.handler.capability.payload_version == CELERY:  # an announcement, which only runs hooks
-            raise refusal(IN_HOOK.format(used_by))
+            raise logged_error(IN_HOOK_MESSAGE.format(used_by))
         attempt.state.setdefault(Run, Run(attempt))
     run: Run = attempt.state[Run]
     return run

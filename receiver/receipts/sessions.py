@@ -21,10 +21,10 @@ from sqlalchemy.util import await_only
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualified
-from receiver.receipts import guarded, held, unfinished
+from receiver.receipts import deferred_tasks, guarded, pending_work
 from receiver.receipts.binding import Binding, current_binding
-from receiver.receipts.binds import AmbiguousBind, bind_of
-from receiver.receipts.runs import current_run, refusal
+from receiver.receipts.default_bind import AmbiguousBind, bind_of
+from receiver.receipts.runs import current_run, logged_error
 from receiver.records.outbox.core import with_colons
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class SessionTransaction:
         self._connection: Connection | None = None
         self._binding: Binding | None = None
         self._had_autocommit = False
-        self._tasks: list[held.Writer] = []
+        self._tasks: list[deferred_tasks.Writer] = []
         self._stale: WeakSet[Any] = WeakSet()
 
     @property
@@ -66,7 +66,7 @@ class SessionTransaction:
         """A scoped session that has only read does not count, because `begin` can end its transaction."""
         if self._passed is not None:
             return True
-        return self._source.is_scoped and unfinished.has_work(self._session, self._bind.engine)
+        return self._source.is_scoped and pending_work.has_work(self._session, self._bind.engine)
 
     @property
     def is_broken(self) -> bool:
@@ -113,7 +113,7 @@ class SessionTransaction:
     def begin(self) -> None:
         """Take a connection from the application's pool."""
         if not self._has_mysql_engine:
-            raise refusal("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
+            raise logged_error("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
         if (run := current_run()) is not None:
             _warn_if_other_database(self._bind.engine.url.database, run.database)
         if self._session.in_transaction():  # it has only read, but has an old snapshot, and perhaps the only connection
@@ -141,7 +141,7 @@ class SessionTransaction:
         guard = guarded.Guard(self._connection, had_autocommit=self._had_autocommit)
         self._binding = Binding(guard, self._stale)
         self._binding.cover(self._session, self._source.factory)
-        with held.holding() as self._tasks, guard.guarding(), self._binding.applied():
+        with deferred_tasks.deferring_tasks() as self._tasks, guard.guarding(), self._binding.applied():
             return self._source.call(function, self._argument, args, kwargs)
 
     def prepare_commit(self) -> None:
@@ -200,7 +200,7 @@ class SessionTransaction:
         try:
             return bind_of(self._session)
         except AmbiguousBind as error:
-            raise refusal(f"once {error}") from None
+            raise logged_error(f"once {error}") from None
 
     @property
     def _has_mysql_engine(self) -> bool:
@@ -225,10 +225,10 @@ class SessionTransaction:
 
         try:
             with ExitStack() as stack:
-                tasks = stack.enter_context(held.holding()) if is_mysql else []
+                tasks = stack.enter_context(deferred_tasks.deferring_tasks()) if is_mysql else []
                 yield
             for write in tasks:
-                if not held.hold(write):
+                if not deferred_tasks.defer_task(write):
                     write(self._session.connection(bind_arguments={"bind": self._bind}))
             innermost().commit()
         except BaseException:

@@ -79,5 +79,5 @@ class Recovery:
         try:
             yield
         except Refusal as refusal:
-            self.health.failed(refusal)
+            self.health.record_failed(refusal)
             raise

@@ -14,7 +14,7 @@ from orbit.runtime.logs import get_logger
 from receiver.inbox import statements as sql
 from receiver.inbox.outcome import EventRefused
 from receiver.inbox.record import record_of
-from receiver.inbox.store import CALL_S, Store
+from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
 
@@ -102,13 +102,13 @@ class Probe:
             await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
-            await self.lane.read(work, budget_s=CALL_S)
+            await self.lane.read(work, budget_s=STORE_TIMEOUT_S)
         except (DuplicateKey, NotCommitted) as error:
             if error.errno not in {DUPLICATE_KEY, sql.NOT_NEWER}:
                 raise
             raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
 
-    async def prove_commit(self, *, budget_s: float = CALL_S) -> bool:
+    async def prove_commit(self, *, budget_s: float = STORE_TIMEOUT_S) -> bool:
         """Test a COMMIT: change an inbox row, change it back, and commit. Return false if there is no unlocked row.
 
         A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even while COMMITs
@@ -149,7 +149,7 @@ class Probe:
 
         Raises NotCommitted. Safe to cancel.
         """
-        rows = await self.lane.read(lambda tx: tx.fetch(SELECT_SCOPES), budget_s=CALL_S)
+        rows = await self.lane.read(lambda tx: tx.fetch(SELECT_SCOPES), budget_s=STORE_TIMEOUT_S)
         names = {name for name, queue_id in rows if queue_id == self.store.scope["queue_id"]}
         return [] if self.store.scope["consumer_name"] in names else sorted(names)
 

@@ -24,7 +24,7 @@ from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_
 from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.inbox.store import CALL_S, Store
+from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.outbox.request import task_in
 from receiver.records.access import Rows, sql
 from receiver.records.testing import WRITTEN
@@ -88,7 +88,12 @@ def make_event(
 
 
 async def apply(
-    handler: OnResult, event: Event, *, dsn: str | None = None, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
+    handler: OnResult,
+    event: Event,
+    *,
+    dsn: str | None = None,
+    name: str = DEFAULT_NAME,
+    timeout_s: float = STORE_TIMEOUT_S,
 ) -> Outcome:
     """Store the event and commit the handler's rows, as a receiver does. Return "applied", "duplicate" or "stale".
 
@@ -105,7 +110,7 @@ async def apply(
     with suppress(AlreadyInstalled):
         await init(database)
     # MySQL must wait for a handler that takes its time, as in a debugger.
-    times = LaneTimes(statement_s=timeout_s) if timeout_s > CALL_S else DEFAULT_TIMES
+    times = LaneTimes(statement_s=timeout_s) if timeout_s > STORE_TIMEOUT_S else DEFAULT_TIMES
     try:
         async with Lane(database, times, name="receiver-testing") as lane:
             on_result = Handler(handler, mistakes, name)
@@ -123,7 +128,12 @@ async def apply(
 
 
 def apply_sync(
-    handler: OnResult, event: Event, *, dsn: str | None = None, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
+    handler: OnResult,
+    event: Event,
+    *,
+    dsn: str | None = None,
+    name: str = DEFAULT_NAME,
+    timeout_s: float = STORE_TIMEOUT_S,
 ) -> Outcome:
     """`apply` for a test that is not async."""
     dsn = get_test_dsn() if dsn is None else dsn
@@ -136,7 +146,7 @@ async def submitted(*, dsn: str | None = None) -> list[Submitted]:
     The only default of `dsn` is Django's test database. Safe to cancel.
     """
     async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
-        return [_submitted(*row) for row in await Rows(lane, {}, CALL_S).fetch(sql(WRITTEN))]
+        return [_submitted(*row) for row in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
 
 
 def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:

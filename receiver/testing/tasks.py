@@ -31,7 +31,7 @@ from receiver.django.installed import receiver_name
 from receiver.flows.checks import JoinChecker
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
-from receiver.inbox.store import CALL_S
+from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.outbox.request import task_in
 from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
@@ -85,7 +85,7 @@ async def run_tasks(
                 chosen = None if queue_id else QUEUE_ID
                 values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
-                await lane.run(mark, budget_s=CALL_S)
+                await lane.run(mark, budget_s=STORE_TIMEOUT_S)
                 if await _is_revoked(app, Revoked(lane, queue_id or QUEUE_ID), task, key):
                     ended: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
                 else:
@@ -123,7 +123,7 @@ async def _deliver(lane: Lane, event: Event, store: Callable[[], Awaitable[objec
             notice = notice_of(event, answer.end)
             assert notice is not None
             insert = partial(Transaction.execute, statement=named_insert(notice), parameters=notice)
-            await lane.run(insert, budget_s=CALL_S)
+            await lane.run(insert, budget_s=STORE_TIMEOUT_S)
         finally:
             ATTEMPTS.reset(token)
         return
@@ -143,9 +143,9 @@ def run_tasks_sync(
 
 async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
-    for key, queue_id in await Rows(lane, {}, CALL_S).fetch(sql(WITH_AFTER)):
+    for key, queue_id in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
-    rows = await Rows(lane, {}, CALL_S).fetch(sql(WAITING))
+    rows = await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
     tasks = [(key, queue_id, task_in(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
     tasks.sort(key=lambda one: -one[2].priority)
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]

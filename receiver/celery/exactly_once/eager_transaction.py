@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.own_connection import get_pool
 from receiver.django.installed import database_alias, is_django_app_configured
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.transaction import run_statement
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class _Session(Session):
 @contextmanager
 def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     """Commit unless the block raises. Yield None in tests that have no MySQL."""
-    call = CURRENT.get()
+    call = CURRENT_CALL.get()
     if outer := _OPEN.get() or (call.sync_transaction if call else None):
         with outer.session.begin_nested():  # another connection would wait for the caller's locks
             yield outer

@@ -16,11 +16,11 @@ from celery.app import trace
 from celery.fixups.django import DjangoWorkerFixup
 from celery.utils.saferepr import saferepr
 
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
-    from receiver.inbox.calls import Ending
+    from receiver.inbox.calls import TransactionOutcome
 
 
 def has_hooks(task: Any) -> bool:
@@ -39,7 +39,7 @@ def has_listeners(task: Any) -> bool:
 
 def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
     """Log Celery's line for a success once the running body has committed. A replay does not repeat the line."""
-    call = CURRENT.get()
+    call = CURRENT_CALL.get()
     if call is None or REPLAYED_TASK.get() is not None or not trace.logger.isEnabledFor(logging.INFO):
         return
     fields = {
@@ -52,8 +52,8 @@ def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
     }
     context = copy_context()  # it names the task in the record
 
-    def log(ending: Ending) -> None:
+    def log(ending: TransactionOutcome) -> None:
         if ending.committed and call.succeeded:
             context.run(trace.info, trace.LOG_SUCCESS, fields)
 
-    call.at_outcome.append((log, False))
+    call.outcome_callbacks.append((log, False))

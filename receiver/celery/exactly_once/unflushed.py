@@ -16,9 +16,9 @@ from weakref import WeakSet
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
-from receiver.handler.current import CURRENT
-from receiver.handler.function import Function
-from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.current import CURRENT_CALL
+from receiver.handler.function import UserFunction
+from receiver.handler.mistakes import Mistake, MistakeKind
 
 _ADVICE: Final = (
     "has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run in a"
@@ -52,14 +52,14 @@ class Sessions:
         """
         if self.unwritten:
             _standard_log.warning("%s %s", task.name, _ADVICE)
-        call = CURRENT.get()
+        call = CURRENT_CALL.get()
         if call is None or call.mistakes.accept_outside_writes:
             return
         if has_hooks and any(map(_has_changes, self.unwritten)):
-            call.report(Mistake(Kind.OUTSIDE_WRITE, Function(task.run).line or task.name))
+            call.report(Mistake(MistakeKind.OUTSIDE_WRITE, UserFunction(task.run).line or task.name))
 
     def _with_changes(self) -> set[Session]:
-        call = CURRENT.get()
+        call = CURRENT_CALL.get()
         return {
             session
             for session in self.used

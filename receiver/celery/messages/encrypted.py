@@ -20,8 +20,8 @@ from receiver.celery.messages import envelope, first_sent, steps
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, should_encrypt
 from receiver.encryption.messages import find_ciphertext
-from receiver.handler.current import CURRENT
-from receiver.handler.secrecy import SECRECY, Secrecy, note_decrypted, within
+from receiver.handler.current import CURRENT_CALL
+from receiver.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, note_decrypted, use_encryption_scope
 
 if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
@@ -37,21 +37,21 @@ _READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if
 _ENTRY: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
-_RUN: Final[ContextVar[Secrecy | None]] = ContextVar("receiver_celery_encrypted", default=None)
-_RUNS_OF_PROCESS: Final[set[Secrecy]] = set()
+_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
+_RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 
 
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """While an encrypted message runs, encrypt all that it stores and sends."""
     # An `exactly_once` body shares the state of its call, whose hooks run after this block.
-    of_call = SECRECY.get() if CURRENT.get() is not None else None
-    run = of_call or Secrecy()
+    of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
+    run = of_call or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
     token = _RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
     try:
-        with within(run):
+        with use_encryption_scope(run):
             yield
     finally:
         _RUNS_OF_PROCESS.discard(run)
@@ -64,12 +64,12 @@ def track_eager_call(celery: Any, name: str, of_call: object, carried: object) -
 
     Threads do not inherit that, because in a web process the other threads serve other requests.
     """
-    run = Secrecy(needs_encryption(celery, name, of_call, lambda: carried))
+    run = EncryptionScope(needs_encryption(celery, name, of_call, lambda: carried))
     try:
-        with within(run):
+        with use_encryption_scope(run):
             yield
     finally:
-        if run.is_encrypted and SECRECY.get() is not None and configured_keys():
+        if run.is_encrypted and ENCRYPTION_SCOPE.get() is not None and configured_keys():
             note_decrypted()  # the task that has made this call gets its value or its exception
 
 
@@ -78,9 +78,9 @@ def is_encrypted_run() -> bool:
 
     A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
     """
-    if (run := SECRECY.get()) is not None:
+    if (run := ENCRYPTION_SCOPE.get()) is not None:
         return run.is_encrypted
-    return CURRENT.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
+    return CURRENT_CALL.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
 
 
 def is_state_encrypted() -> bool:

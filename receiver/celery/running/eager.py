@@ -19,7 +19,7 @@ from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import MAP_TASKS, is_exactly_once
 from receiver.celery.sending import blocks
 from receiver.celery.tracer import aio_pool, awaiting
-from receiver.receipts.held import is_holding
+from receiver.receipts.deferred_tasks import is_deferring_tasks
 
 _BEFORE_COMMIT: Final = (
     "task_always_eager runs %s now, before the commit of %s. On another session or connection, the task cannot see"
@@ -56,7 +56,7 @@ def eager_call(applied: Any, args: Any, kwargs: Any, options: Mapping[str, objec
 def _warn_before_commit(name: str) -> None:
     """The task cannot be put off until the commit, because `.delay()` returns its outcome."""
     if (block := blocks.current_block()) is None:
-        if is_holding():
+        if is_deferring_tasks():
             _standard_log.warning(_BEFORE_COMMIT, name, "once")
     elif not block.has_warned_of_eager and block.has_transaction():
         block.has_warned_of_eager = True

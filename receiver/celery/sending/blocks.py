@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from threading import get_ident
 from typing import Any, Final
 
-from receiver.receipts.held import is_holding
+from receiver.receipts.deferred_tasks import is_deferring_tasks
 
 
 @dataclass(slots=True)
@@ -25,7 +25,7 @@ class Block:
     find_session: Callable[[], Any] | None
     """Returns the session or connection of the caller. It is None once the block has ended."""
     outer: Block | None
-    is_inside_once: bool = field(default_factory=is_holding)
+    is_inside_once: bool = field(default_factory=is_deferring_tasks)
     has_sent: bool = False
     has_committed: bool = False
     has_warned_of_eager: bool = False
@@ -63,4 +63,4 @@ def current_block() -> Block | None:
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in == get_ident()):
         block = block.outer
-    return block if block is not None and (block.is_inside_once or not is_holding()) else None
+    return block if block is not None and (block.is_inside_once or not is_deferring_tasks()) else None

@@ -25,7 +25,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 from receiver.celery.sending import blocks, sessions, uncommitted
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -94,7 +94,9 @@ def send(joined: Any, row: dict[str, Any] | None, before: Sequence[Write], task:
     """Write a row and the statements before it, or keep them for the commit. Raises what the session raises."""
     if isinstance(joined, AsyncSession):
         _defer(joined.sync_session, row, before, task)
-    elif CURRENT.get() is not None:  # the receiver commits the transaction of a result function unseen by SQLAlchemy
+    elif (
+        CURRENT_CALL.get() is not None
+    ):  # the receiver commits the transaction of a result function unseen by SQLAlchemy
         sessions.write(joined, row, before)
     elif _is_ending(joined):
         _defer(joined, row, before, task)

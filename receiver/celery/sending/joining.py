@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import scoped_session
 
 from receiver.celery.sending import blocks, deferred, pools
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -80,7 +80,7 @@ class _Joining:
 
 
 def _finder_for(session: Any) -> Callable[[], Any]:
-    can_defer = isinstance(session, AsyncSession | async_scoped_session) and CURRENT.get() is None
+    can_defer = isinstance(session, AsyncSession | async_scoped_session) and CURRENT_CALL.get() is None
     if inspect.iscoroutinefunction(session.execute) and not can_defer:
         raise TypeError(_USE_RUN_SYNC)
     if isinstance(session, async_scoped_session):

@@ -13,7 +13,7 @@ from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.celery.database import database_variables
 from receiver.config.names import DSN_VARIABLE
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
 from receiver.outbox.statement import excuse_newest, statement_before, statement_of
 
@@ -71,7 +71,7 @@ class _Beside:
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
     shared = tenants.is_shared()
     # A result function cannot leave the receiver's database.
-    database = None if shared is False or CURRENT.get() is not None else _configured_database(needed=bool(shared))
+    database = None if shared is False or CURRENT_CALL.get() is not None else _configured_database(needed=bool(shared))
     for sql, values in before:
         session.execute(statement_before((tenants.qualified(sql, database) if shared and database else sql, values)))
     if row is None:

@@ -18,10 +18,10 @@ from receiver.celery.messages.steps import is_successor
 from receiver.celery.sending import blocks, collecting, misspelt, outages, own_connection, unsupported
 from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_django_app_configured
-from receiver.handler.current import CURRENT
+from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import ORIGIN
 from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_of
-from receiver.receipts.held import hold, is_holding
+from receiver.receipts.deferred_tasks import defer_task, is_deferring_tasks
 from receiver.records.outbox.inserts import Write
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> Outcome
 
 
 def _has_transaction() -> bool:
-    if blocks.current_block() is not None or is_holding() or CURRENT.get() is not None:
+    if blocks.current_block() is not None or is_deferring_tasks() or CURRENT_CALL.get() is not None:
         return True
     if not is_django_app_configured():
         return False
@@ -118,7 +118,7 @@ def _held_with(headers: Mapping[str, Any]) -> list[Submission] | None:
 
 def _commit_at_once(celery: Any, message: Message) -> None:
     """Commit a task on a connection of our own, whatever transaction the sender has."""
-    call = CURRENT.get()
+    call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # all other results and leases would wait for the statement
     # A result function can be rolled back and called again. With a derived key, its second call would send nothing,
@@ -170,12 +170,12 @@ def write_row(
         block.has_sent = True
         deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
         return
-    if transactional and is_holding():
+    if transactional and is_deferring_tasks():
         from receiver.celery.sending import sessions
 
-        if hold(lambda connection: sessions.write(connection, row, before)):
+        if defer_task(lambda connection: sessions.write(connection, row, before)):
             return
-    call = CURRENT.get()
+    call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if transactional and is_django_app_configured():

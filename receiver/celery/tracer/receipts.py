@@ -35,7 +35,7 @@ class CeleryRun(runs.Run):
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
         super().__init__(attempt)
         self.is_idempotent = is_idempotent(task)
-        self.is_one_call = is_wrapped_in_once(task)
+        self.is_wholly_in_once = is_wrapped_in_once(task)
         self.is_retry = self.is_retry or bool(message["headers"].get("retries"))
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
@@ -46,17 +46,17 @@ class CeleryRun(runs.Run):
         self.error: Exception | None = None
         """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
 
-    def admit_call(self, used_by: str = "once") -> None:
+    def check_can_have_receipt(self, used_by: str = "once") -> None:
         """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
         if _FAILED.get() is self:
-            raise runs.refusal(runs.IN_HOOK.format(used_by))
-        super().admit_call(used_by)
+            raise runs.logged_error(runs.IN_HOOK_MESSAGE.format(used_by))
+        super().check_can_have_receipt(used_by)
         self.has_called = True
 
     def _variables(self) -> Mapping[str, str]:
         return database_variables()
 
-    def _can_go_on_elsewhere(self) -> bool:
+    def _can_resume_elsewhere(self) -> bool:
         """Its message is sent again, which needs no attempt."""
         return collecting.collector_if_task_ended() is None
 

@@ -39,7 +39,7 @@ from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, TracedRun
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
-from receiver.handler.function import Function
+from receiver.handler.function import UserFunction
 from receiver.handler.router import STATES, Router
 
 if TYPE_CHECKING:
@@ -134,12 +134,12 @@ class TaskRegistrar:
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURES)(partial(self._failed, task))
         if self._has_backend:
-            self._app.add_resolution(name, Function(partial(self._resolved, task)))
+            self._app.add_resolution(name, UserFunction(partial(self._resolved, task)))
         for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
             for carrier in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-                self._app.add_body(carrier, versions, Function(self._pass_on))
+                self._app.add_body(carrier, versions, UserFunction(self._pass_on))
             for caller in (name, *MAP_TASKS):
-                self._app.add_body(caller, versions, Function(self._handlers.run_body))
+                self._app.add_body(caller, versions, UserFunction(self._handlers.run_body))
 
     def _attach(self, task: Any, success: bool, function: Any) -> None:
         if not success:

@@ -23,8 +23,8 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.inbox.calls import Calls
-from receiver.inbox.store import CALL_S
+from receiver.inbox.calls import HandlerCalls
+from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.records import event_sql, state
 from receiver.records.access import NOW, Rows
 from receiver.records.body import Body, body_of
@@ -51,9 +51,9 @@ _BATCH_SIZE: Final = 4 * 1024 * 1024
 _PAGE: Final = 100
 _TRIES: Final = 12
 _READ_TRIES: Final = 30
-_INSERT_TAKES: Final = timedelta(seconds=CALL_S)
+_INSERT_TAKES: Final = timedelta(seconds=STORE_TIMEOUT_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
-_FURTHER_ON_OCEANBASE: Final = timedelta(seconds=CALL_S + 2)
+_FURTHER_ON_OCEANBASE: Final = timedelta(seconds=STORE_TIMEOUT_S + 2)
 """There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds."""
 
 
@@ -145,12 +145,12 @@ class Run:
         """Call the function for the next subjects in one transaction, and return the new position."""
 
         async def attempt() -> Position:
-            calls = Calls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
+            calls = HandlerCalls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
             return await calls.transact(self._lane, partial(self._advance, calls))
 
         return await self._again(attempt)
 
-    async def _advance(self, calls: Calls, tx: Transaction) -> Position:
+    async def _advance(self, calls: HandlerCalls, tx: Transaction) -> Position:
         position = await self._lock(tx)
         if position.finished:
             return position

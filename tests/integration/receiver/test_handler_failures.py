@@ -328,7 +328,9 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
 
 
 async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver, monkeypatch):
-    monkeypatch.setattr("receiver.inbox.calls.COMMIT_S", 200)  # leaves 400 s to the handler, unlike any other limit
+    monkeypatch.setattr(
+        "receiver.inbox.calls.COMMIT_RESERVE_S", 200
+    )  # leaves 400 s to the handler, unlike any other limit
     dark = asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
 

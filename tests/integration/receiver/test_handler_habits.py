@@ -24,7 +24,7 @@ from sqlalchemy.orm import sessionmaker
 from orbit.mysql.dsn import DSN
 from receiver import Receiver, Router, testing
 from receiver.handler.guard import NotAllowed
-from receiver.handler.mistakes import Kind, Mistakes
+from receiver.handler.mistakes import MistakeKind, Mistakes
 from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import business
@@ -137,7 +137,7 @@ async def test_a_write_after_the_return_is_reported(receiver, lane):
     gc.collect()
     await until(lambda: mistakes.count == 3)
     lines.append(f"{__file__}:{write.__code__.co_firstlineno}")
-    assert list(mistakes.take()) == [(Kind.LATE_WRITE, line) for line in lines]
+    assert list(mistakes.take()) == [(MistakeKind.LATE_WRITE, line) for line in lines]
     assert await notes(receiver) == set()
 
 
@@ -318,7 +318,7 @@ async def test_a_write_through_another_connection_is_named_with_its_line_and_goe
     handlers, lines = own
     for number, handler in enumerate(handlers):
         await apply(lane, handler, number, mistakes=(mistakes := Mistakes()))
-        assert list(mistakes.take()) == [(Kind.OUTSIDE_WRITE, lines[handler])]
+        assert list(mistakes.take()) == [(MistakeKind.OUTSIDE_WRITE, lines[handler])]
         await apply(lane, handler, 10 + number, mistakes=(mistakes := Mistakes(accept_outside_writes=True)))
         assert mistakes.count == 0
     with pytest.warns(testing.HandlerWarning, match=lines[handlers[0]]):
@@ -404,7 +404,7 @@ async def test_work_that_outlives_its_call_is_reported_and_not_refused(receiver,
         go.set()
     await until(lambda: mistakes.count == 1)
     await asyncio.to_thread(pool.shutdown)
-    assert ([one.kind for one in mistakes.take()], await notes(receiver)) == ([Kind.OUTSIDE_WRITE], {"late"})
+    assert ([one.kind for one in mistakes.take()], await notes(receiver)) == ([MistakeKind.OUTSIDE_WRITE], {"late"})
 
 
 async def test_a_thread_gets_no_variable_of_the_handler_and_needs_no_garbage_collector(lane):

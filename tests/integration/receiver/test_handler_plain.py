@@ -133,7 +133,7 @@ async def test_threads_that_never_return_have_a_bound(lane, monkeypatch):
     def handler(*_):
         pass
 
-    monkeypatch.setattr(threads, "_places", places := threading.BoundedSemaphore(1))
+    monkeypatch.setattr(threads, "_thread_slots", places := threading.BoundedSemaphore(1))
     await apply(lane, handler, 1)
     await until(lambda: places.acquire(blocking=False))
     with pytest.raises(HandlerFailed, match="never returned"):

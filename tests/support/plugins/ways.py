@@ -12,7 +12,7 @@ from dataclasses import replace
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.lane import Lane
 from receiver.handler.call import Handler
-from receiver.inbox.calls import Calls
+from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.setup.install import AlreadyInstalled, init
@@ -141,7 +141,7 @@ class Receiver(Way):
         store = Store(lane, consumer_name="plugins", queue_id=QUEUE_ID, on_result=handler)
         deadline = _loop.time() + DEADLINE_S
         try:
-            verdicts = await store.apply_group([event for event, _ in group], deadline, Calls(handler, deadline))
+            verdicts = await store.apply_group([event for event, _ in group], deadline, HandlerCalls(handler, deadline))
         except HandlerFailed as failed:
             if isinstance(failed.error, Planned):
                 return False

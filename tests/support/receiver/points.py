@@ -24,7 +24,7 @@ from receiver.cli import run_consume, run_demo
 from receiver.consume import demo, run
 from receiver.consume.demo import Demo
 from receiver.inbox.queue import InboxQueue
-from receiver.inbox.store import CALL_S, Store
+from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.settings import load_consume_settings, load_settings
 
 _log = get_logger("tests.point")
@@ -59,7 +59,7 @@ class Gated(Store):
         _log.info("at the gate", event_id=event.event_id)
         while not Path(os.environ["GATE"], event.event_id).exists():
             await asyncio.sleep(0.02)
-        return await super().apply_group(events, asyncio.get_running_loop().time() + CALL_S, calls)
+        return await super().apply_group(events, asyncio.get_running_loop().time() + STORE_TIMEOUT_S, calls)
 
 
 class Deadly(InboxQueue):

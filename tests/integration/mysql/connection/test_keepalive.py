@@ -10,7 +10,7 @@ from orbit.mysql.lane import Lane, Tally
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, idle_clock
 from orbit.protocol.limits import Limits
-from receiver.inbox.store import CALL_S
+from receiver.inbox.store import STORE_TIMEOUT_S
 from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, inserting, proxied_lane, settled, until
 from tests.support.timeouts import time_limit_runs, time_out
 from toxiproxy import DarkLink, Point
@@ -43,7 +43,7 @@ async def leave_a_ping_unanswered(proxy, lane):
 async def test_the_server_waits_longer_than_a_transaction_may_take_and_frees_its_locks_within_ten_seconds(bench):
     lane = bench.lane(replace(DEFAULT_TIMES, connect_s=PATIENCE_S))
     for seconds in await lane.read(lambda tx: tx.fetch_one(WAITS), budget_s=BUDGET_S):
-        assert seconds > max(CALL_S, Limits().transaction_s)
+        assert seconds > max(STORE_TIMEOUT_S, Limits().transaction_s)
         # A silent client's last statement can first wait for a lock.
         assert DEFAULT_TIMES.row_lock_s + seconds < 10
 

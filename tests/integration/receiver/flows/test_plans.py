@@ -12,7 +12,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from receiver.flows import repairs
 from receiver.handler.call import Handler
-from receiver.inbox.calls import Calls
+from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import Store
 from receiver.outbox.revoked import Lookup, Revoked
 from receiver.records.access import LONG_AGO, Rows
@@ -75,7 +75,7 @@ async def succeed(flows, keys):
     for start in range(0, len(keys), 100):
         events = [make_event(key=key, task_id=key, handler=step.name) for key in keys[start : start + 100]]
         deadline = time.monotonic() + 60
-        await store.apply_group(events, deadline, Calls(store.on_result, deadline))
+        await store.apply_group(events, deadline, HandlerCalls(store.on_result, deadline))
 
 
 async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flows):

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from receiver.handler.call import Handler
-from receiver.inbox.calls import Calls
-from receiver.inbox.store import CALL_S, Store
+from receiver.inbox.calls import HandlerCalls
+from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import business
 from tests.support.receiver.bench import NAME
@@ -49,8 +49,8 @@ async def test_the_others_of_its_group_are_handled(orders):
         await store.apply(an_event(number, task_id=task_id, version=4))
 
     group = [an_event(number, task_id=task_id, version=RESTORED) for number, task_id in enumerate(tasks, 10)]
-    deadline = asyncio.get_running_loop().time() + CALL_S
-    await store.apply_group(group, deadline, Calls(store.on_result, deadline))
+    deadline = asyncio.get_running_loop().time() + STORE_TIMEOUT_S
+    await store.apply_group(group, deadline, HandlerCalls(store.on_result, deadline))
 
     assert await calls_by_task(orders) == dict.fromkeys(tasks, 1)
     assert [view["task_version"] for view in await orders.views()] == [RESTORED] * len(tasks)

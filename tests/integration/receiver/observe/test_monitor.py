@@ -137,7 +137,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
         stack.push_async_callback(monitor.close)
         await store.apply(an_event(1))
         for number in (1, 2):
-            health.unconfirmed(an_event(number), CommitUnconfirmed(None, number))
+            health.record_unconfirmed(an_event(number), CommitUnconfirmed(None, number))
         metrics = Scraped((await monitor.metrics()).body.decode())
     assert list(health.in_doubt) == [an_id(2)]
     assert metrics["receiver_unconfirmed_events"] == 1

@@ -23,7 +23,7 @@ from receiver.django import outbox
 from receiver.django.config import get_test_dsn
 from receiver.handler.call import Handler
 from receiver.handler.guard import NotAllowed
-from receiver.inbox.calls import Calls
+from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.outbox import task
@@ -235,7 +235,7 @@ class Handlers(TransactionTestCase):
             events, deadline = [make_event(key=key) for key in keys], asyncio.get_running_loop().time() + 60
             async with Lane(dsn, name="checks") as lane:
                 inbox = Store(lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler))
-                await inbox.apply_group(events, deadline, Calls(inbox.on_result, deadline))
+                await inbox.apply_group(events, deadline, HandlerCalls(inbox.on_result, deadline))
 
         dsn = DSN.parse(get_test_dsn())
         with patch.multiple(transaction.Atomic, __enter__=entered, __exit__=left), self.assertLogs("receiver", "ERROR"):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.handler.guard import Guard, NotAllowed, writes
+from receiver.handler.guard import NotAllowed, StatementGuard, is_write
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ from receiver.handler.guard import Guard, NotAllowed, writes
     ],
 )
 def test_a_statement_that_cannot_commit_passes(sql):
-    assert Guard("").check(sql) is None
+    assert StatementGuard("").check(sql) is None
 
 
 @pytest.mark.parametrize(
@@ -35,18 +35,18 @@ def test_a_statement_that_cannot_commit_passes(sql):
 )
 def test_any_other_is_refused_with_its_reason(sql, reason):
     with pytest.raises(NotAllowed, match=reason):
-        Guard("").check(sql)
+        StatementGuard("").check(sql)
 
 
 def test_the_sql_mode_decides_where_a_string_ends():
     sql = r"SELECT '\'; COMMIT -- '"
-    assert Guard("").check(sql) is None
+    assert StatementGuard("").check(sql) is None
     with pytest.raises(NotAllowed, match="several statements"):
-        Guard("NO_BACKSLASH_ESCAPES").check(sql)
+        StatementGuard("NO_BACKSLASH_ESCAPES").check(sql)
 
 
 def test_a_savepoint_undoes_only_writes_from_inside_it():
-    guard = Guard("")
+    guard = StatementGuard("")
     savepoint = guard.check("SAVEPOINT a")
     guard.check("DELETE FROM orders", [savepoint])
     guard.check("ROLLBACK TO a")
@@ -57,9 +57,9 @@ def test_a_savepoint_undoes_only_writes_from_inside_it():
 
 
 def test_variables_and_locks_are_reset():
-    guard = Guard("")
+    guard = StatementGuard("")
     guard.check("SELECT @b := GET_LOCK('a@b', 0), @`a a`, @@time_zone")
-    assert guard.resets() == ["DO RELEASE_ALL_LOCKS()", "SET @`a a` = NULL, @b = NULL"]
+    assert guard.reset_statements() == ["DO RELEASE_ALL_LOCKS()", "SET @`a a` = NULL, @b = NULL"]
 
 
 @pytest.mark.parametrize(
@@ -72,4 +72,4 @@ def test_variables_and_locks_are_reset():
     ],
 )
 def test_writes_are_told_from_reads(sql, expected):
-    assert writes(sql) is expected
+    assert is_write(sql) is expected

@@ -4,14 +4,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from receiver.handler.guard import Guard
-from receiver.handler.timestamps import Marked, marked
+from receiver.handler.guard import StatementGuard
+from receiver.handler.timestamps import MarkedStatement, add_marker
 
 TABLES = {
     "orders": {"id": "int", "paid_at": "datetime", "shipped_at": "timestamp", "note": "varchar"},
     "parcels": {"id": "int", "paid_at": "timestamp", "shipped_at": "datetime"},
 }
-DIGITS = marked("'2026-01-31 08:00:00'", datetime(2026, 1, 31, 8, tzinfo=UTC))
+DIGITS = add_marker("'2026-01-31 08:00:00'", datetime(2026, 1, 31, 8, tzinfo=UTC))
 MOMENT = "CONVERT_TZ('2026-01-31 08:00:00', '+00:00', @@SESSION.time_zone)"
 
 # Each statement has :moment where a TIMESTAMP is meant, and :digits for any other time.
@@ -52,6 +52,6 @@ COMPARISONS = [
 @pytest.mark.parametrize("statement", ASSIGNMENTS + COMPARISONS)
 def test_only_a_time_for_a_timestamp_becomes_its_moment(statement):
     expected = statement.replace(":digits", DIGITS)
-    written = Marked(expected.replace(":moment", DIGITS), Guard("").opaque)
+    written = MarkedStatement(expected.replace(":moment", DIGITS), StatementGuard("").quoted_or_comment)
     tables = {name: columns for name, columns in TABLES.items() if name in written.names}
     assert written.text(tables) == expected.replace(":moment", MOMENT)

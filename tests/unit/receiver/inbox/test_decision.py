@@ -38,7 +38,7 @@ def after(*results, conditions=USUAL, **given):
     state = RetryState(**{"deadline": 30, "attempt": 3, "epoch": 3} | given)
     for one in results:
         result = one if isinstance(one, TryResult) else TryResult(one)
-        state.note(result)
+        state.count_failure(result)
     return decide(state, result, conditions)
 
 
@@ -102,7 +102,7 @@ def test_a_short_try_that_is_interrupted_counts_as_a_lock():
 
 
 def test_a_locked_event_stays_if_it_has_no_lease_or_would_be_overtaken():
-    assert after(LOCKED, epoch=0) == after(TryResult(LOCKED, followed=True)) == TryAgain(0.025, 1)
+    assert after(LOCKED, epoch=0) == after(TryResult(LOCKED, has_later_event=True)) == TryAgain(0.025, 1)
 
 
 @pytest.mark.parametrize("failure", [DEADLOCK, DOUBT, REFUSED, DENIED, TOO_LONG])

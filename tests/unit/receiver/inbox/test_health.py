@@ -39,7 +39,7 @@ class Rig:
             self.calls.append("resume")
 
     async def outage(self):
-        self.health.failed(REFUSED)
+        self.health.record_failed(REFUSED)
         await until(lambda: not self.health.outage)
 
 
@@ -74,7 +74,7 @@ async def test_the_next_outage_begins_with_a_short_wait_only_after_a_stored_even
     async with watched(monkeypatch) as rig:
         await rig.outage()
         if stored:
-            rig.health.stored([an_id(1)])
+            rig.health.record_stored([an_id(1)])
         await rig.outage()
     assert rig.calls == ["pause", 2, "resume", "pause", next_wait_s, "resume"]
 
@@ -83,17 +83,17 @@ def test_three_unconfirmed_results_in_a_row_are_an_outage_and_those_of_one_group
     health = Health()
     for failure in (CommitUnconfirmed(None, 1), None, CommitUnconfirmed(None, 2), LOCKED):
         for number in range(5):
-            health.stored([]) if failure is None else health.unconfirmed(an_event(number), failure)
+            health.record_stored([]) if failure is None else health.record_unconfirmed(an_event(number), failure)
         assert not health.outage
-    health.unconfirmed(an_event(0), CommitUnconfirmed(None, 3))
+    health.record_unconfirmed(an_event(0), CommitUnconfirmed(None, 3))
     assert health.outage
 
 
 def test_an_event_is_in_doubt_until_its_outcome_is_known_and_their_number_is_limited():
     health, failure = Health(), CommitUnconfirmed(None, 1)
     for number in range(IN_DOUBT_MAX + 1):
-        health.unconfirmed(an_event(number), failure)
+        health.record_unconfirmed(an_event(number), failure)
     assert (len(health.in_doubt), health.oldest_doubt_s > 0) == (IN_DOUBT_MAX, True)
-    health.stored([an_id(0)])
-    health.settled(map(an_id, range(1, IN_DOUBT_MAX)))
+    health.record_stored([an_id(0)])
+    health.record_settled(map(an_id, range(1, IN_DOUBT_MAX)))
     assert (health.in_doubt, health.oldest_doubt_s) == ({}, 0)

@@ -15,8 +15,8 @@ from threading import Thread
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.handler.current import CURRENT
-from receiver.handler.threads import NAME
+from receiver.handler.current import CURRENT_CALL
+from receiver.handler.threads import THREAD_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,7 +70,7 @@ def watch_threads() -> None:
 
     @wraps(start)
     def start_marked(self: Thread) -> None:
-        if (call := _running()) is not None and self.name != NAME and self.ident is None:
+        if (call := _running()) is not None and self.name != THREAD_NAME and self.ident is None:
             # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
@@ -82,7 +82,7 @@ def watch_threads() -> None:
 
 
 def _running() -> CallScope | None:
-    call = CURRENT.get()
+    call = CURRENT_CALL.get()
     if call is None and (handed := HANDED.get()) is not None:
         call = handed.call
     return None if call is None or call.dbapi.ended else call

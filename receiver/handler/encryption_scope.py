@@ -10,7 +10,7 @@ from typing import Final
 
 
 @dataclass(slots=True, eq=False)
-class Secrecy:
+class EncryptionScope:
     """The state of one run of a task, or of one call of a result function.
 
     It is mutable because the hooks that run after the COMMIT have a copy of the context from before the function ran.
@@ -19,25 +19,25 @@ class Secrecy:
     is_encrypted: bool = False
 
 
-SECRECY: Final[ContextVar[Secrecy | None]] = ContextVar("receiver_secrecy", default=None)
+ENCRYPTION_SCOPE: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_secrecy", default=None)
 
 
 @contextmanager
-def within(secrecy: Secrecy) -> Iterator[Secrecy]:
+def use_encryption_scope(secrecy: EncryptionScope) -> Iterator[EncryptionScope]:
     """Run a block as a part of that run or call."""
-    token = SECRECY.set(secrecy)
+    token = ENCRYPTION_SCOPE.set(secrecy)
     try:
         yield secrecy
     finally:
-        SECRECY.reset(token)
+        ENCRYPTION_SCOPE.reset(token)
 
 
 def note_decrypted() -> None:
     """Record that the running task or result function has got decrypted data."""
-    if (secrecy := SECRECY.get()) is not None:
+    if (secrecy := ENCRYPTION_SCOPE.get()) is not None:
         secrecy.is_encrypted = True
 
 
 def has_decrypted() -> bool:
     """Whether the running task or result function has got decrypted data."""
-    return (secrecy := SECRECY.get()) is not None and secrecy.is_encrypted
+    return (secrecy := ENCRYPTION_SCOPE.get()) is not None and secrecy.is_encrypted

@@ -26,7 +26,7 @@ _HELD: Final[ContextVar[_Held | None]] = ContextVar("receiver_held_by_once", def
 
 
 @contextmanager
-def holding() -> Iterator[list[Writer]]:
+def deferring_tasks() -> Iterator[list[Writer]]:
     """Yield the list of the tasks that this block sends."""
     held = _Held()
     token = _HELD.set(held)
@@ -38,13 +38,13 @@ def holding() -> Iterator[list[Writer]]:
             held.is_open = False
 
 
-def is_holding() -> bool:
-    """Whether the caller is inside of `holding`."""
+def is_deferring_tasks() -> bool:
+    """Whether the caller is inside of `deferring_tasks`."""
     return (held := _HELD.get()) is not None and held.is_open
 
 
-def hold(writer: Writer) -> bool:
-    """Keep a task for the COMMIT. Return False if the caller is not inside of `holding`, and must write it itself."""
+def defer_task(writer: Writer) -> bool:
+    """Keep a task for the COMMIT. Return False if the caller is not inside of `deferring_tasks`, and must write it itself."""
     if (held := _HELD.get()) is None:
         return False
     with held.lock:
