@@ -12,7 +12,7 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.definition import App
 from receiver.app.extension import EXTENSIONS, Ignored
 from receiver.encryption.keys import configured_keys, encrypts_all
-from receiver.setup.spelling import SETTINGS, setting_like
+from receiver.setup.spelling import SETTINGS, similar_setting
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[Ignored]:
     """Check the environment, the settings of a Django `project` or None, and the tasks of a handler that is an App."""
-    of_project = {name: getattr(project, name) for name in dir(project) if name.isupper() and setting_like(name)}
+    of_project = {name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)}
     of_environment = {name: text for name in variables if (text := unless_blank(variables, name))}
     found = [*_misspelt_settings(of_environment, of_project), *_invalid_encryption()]
     if isinstance(handler, App):
@@ -33,7 +33,7 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
 def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[str, object]) -> Iterator[Ignored]:
     given = {**of_environment, **of_project}
     for name in sorted(given.keys() - set(SETTINGS)):
-        if (meant := setting_like(name)) is None:
+        if (meant := similar_setting(name)) is None:
             continue
         # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
         is_passed_on = meant in given and (given[meant] or name not in of_project or not given[name])

@@ -12,8 +12,8 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
 from orbit.terminal.lines import printable
 from receiver.app.extension import EXTENSIONS
-from receiver.setup.binding import unless_older
-from receiver.setup.subscribe import located, subscribe
+from receiver.setup.binding import none_if_unsupported
+from receiver.setup.subscribe import subscribe, with_subscription
 
 if TYPE_CHECKING:
     from orbit.protocol.http.schedules import Schedule, ScheduleSummary
@@ -53,7 +53,7 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
             " these options"
         )
     if not first:
-        return await located(settings)
+        return await with_subscription(settings)
     subscription_id = (await subscribe(settings)).subscription_id
     if settings.embedded:  # its user never deals with a subscription
         _log.debug("subscription created", subscription_id=subscription_id)
@@ -120,5 +120,5 @@ async def _granted(client: OrbitClient, if_unknown: frozenset[str] = frozenset(P
 
     By default, all permissions are then assumed: the node will refuse the first request that lacks one.
     """
-    found = await unless_older(client.get_permissions())
+    found = await none_if_unsupported(client.get_permissions())
     return if_unknown if found is None else frozenset(found.permissions)

@@ -11,7 +11,7 @@ from orbit.runtime.output import write_lines
 from receiver.commands.run import connected, say, with_settings
 from receiver.consume.run import find_subscription
 from receiver.settings import load_consume_settings
-from receiver.setup.binding import OLDER_NODE, rebind
+from receiver.setup.binding import NODE_CANNOT_BIND, rebind
 from receiver.setup.startup import check_at_start
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ async def bind(settings: ConsumeSettings) -> None:
         await check_at_start(lane)
         after = await rebind(client, lane, settings, subscription)
     if after is None or after.binding is UNSET:
-        say(f"{OLDER_NODE}; the database has only recorded whether there is a handler")
+        say(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return
     before, bound = subscription.binding, after.binding
     write_lines(_line(bound))

@@ -15,7 +15,7 @@ from receiver.observe.stalls.internal import cancelled_chords
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S
-from receiver.restore.gone import Gone
+from receiver.restore.permanent_loss import PermanentLosses
 from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ async def dismiss(settings: ConsumeSettings) -> None:
     """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
     configure_logging("WARNING")
     async with connected(settings, "receiver-dismiss") as (client, lane):
-        gone = await Gone(client, lane, settings.scope, settings.subscription_id).dismiss()
+        gone = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
         chords = await dismiss_lost(lane, settings.credentials.queue_id)

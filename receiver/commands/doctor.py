@@ -29,10 +29,10 @@ from receiver.commands.without_orbit import database_has_orbit, settings_have_or
 from receiver.consume.run import find_subscription
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.child import EmbeddedFailed
-from receiver.repair.prune.needs import lacks
+from receiver.repair.prune.requirements import find_unmet_requirements
 from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.setup import advice
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -128,7 +128,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
 
 async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
     try:
-        settings = await located(settings)
+        settings = await with_subscription(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
     except expected() as error:
@@ -141,7 +141,7 @@ async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) ->
         return []
     try:
         async with connected(settings, "receiver-doctor") as (client, lane):
-            found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
+            found = [Check(State.FAILED, "retention", *one) for one in await find_unmet_requirements(client, lane)]
     except expected() as error:
         return [Check(State.FAILED, "retention", explain_error(error))]
     if not found and (doubt := describe_ambiguous_retention(variables, settings.retention)):

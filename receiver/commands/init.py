@@ -13,7 +13,7 @@ from receiver.embedded import install
 from receiver.records.migrate import migrate
 from receiver.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.setup.install import AlreadyInstalled, init
-from receiver.setup.subscribe import other_names, subscribe, window_advice
+from receiver.setup.subscribe import list_other_receivers, subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -82,7 +82,7 @@ def _subscribe(settings: Settings) -> None:
     if advice := window_advice(subscription):
         say(advice)
     say("if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results")
-    if others := run(other_names(settings)):
+    if others := run(list_other_receivers(settings)):
         say(
             f"note: {settings.consumer_name} is a receiver beside {', '.join(others)}, and each one gets every result;"
             " if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"

@@ -21,18 +21,18 @@ from receiver.records.access import Rows
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.repair import RepairRefused
-from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.common import split_outbox_entries
+from receiver.repair.prune.dependencies import Dependencies
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon
-from receiver.repair.prune.joins import Joins
-from receiver.repair.prune.leftovers import Leftovers
+from receiver.repair.prune.joins import JoinCleanup
+from receiver.repair.prune.leftovers import LeftoverCleanup
 from receiver.repair.prune.messages import OldMessages
-from receiver.repair.prune.prune import Pruned, Pruner
-from receiver.repair.prune.receipts import Receipts
+from receiver.repair.prune.prune import PruneCounts, Pruner
+from receiver.repair.prune.receipts import ReceiptCleanup
 from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.steps import outbox_batches
-from receiver.repair.verify.reading import Reader
-from receiver.restore.gone import Gone
+from receiver.repair.verify.reading import TableReader
+from receiver.restore.permanent_loss import PermanentLosses
 from receiver.settings import (
     DSN_VARIABLE,
     PRUNE_DSN_VARIABLE,
@@ -43,14 +43,14 @@ from receiver.settings import (
     load_settings,
     warn_of_weak_tls,
 )
-from receiver.setup.startup import check_again
+from receiver.setup.startup import check_essentials
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from datetime import datetime
 
     from orbit.mysql.dsn import DSN
-    from receiver.repair.prune.steps import Commit
+    from receiver.repair.prune.common import Commit
     from receiver.settings import Settings
 
 _USE_ACCOUNT: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
@@ -123,17 +123,17 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
 
 async def _prune(
     settings: Settings, dsn: DSN, variable: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool
-) -> Pruned:
+) -> PruneCounts:
     async with OrbitClient(settings.url, settings.credentials) as client:
         horizon = await read_horizon(client)
         if whole_tasks and not dry_run:
             await _note_losses(client, settings)
-    async with Reader(dsn) as reader:
-        length = await reader.size()
+    async with TableReader(dsn) as reader:
+        length = await reader.estimate_rows()
     with progress("pruning", length) as shown:
         async with Pruner(dsn, **settings.scope, progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending
-            before = await pruner.before(older_than, limit)
+            before = await pruner.cutoff(older_than, limit)
             if limit is not None and before == limit.replace(tzinfo=None):  # Orbit decides, and not the option
                 say(f"only events from before {format_time(before)} are removed, because Orbit still has later ones")
             if not await pruner.has_events():
@@ -141,10 +141,10 @@ async def _prune(
                 say(f"the database in {variable} has no events for {whose}; check that it is the right one")
             if not dry_run:
                 async with Lane(dsn, name="receiver-prune-check") as lane:
-                    await check_again(lane)
+                    await check_essentials(lane)
             if whole_tasks:
-                return await pruner.tasks(before, dry_run=dry_run)
-            return await pruner.results(before, without=horizon.given, dry_run=dry_run)
+                return await pruner.prune_tasks(before, dry_run=dry_run)
+            return await pruner.prune_results(before, without=horizon.leased_or_expired, dry_run=dry_run)
 
 
 async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
@@ -153,14 +153,14 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
         rows = Outbox(lane, settings.credentials.queue_id)
         if await rows.summary() is None:
             return None
-        count, awaited = 0, Awaited(lane, settings.credentials.queue_id)
+        count, awaited = 0, Dependencies(lane, settings.credentials.queue_id)
         try:
             async for done in rows.done(await rows.now() - older_than):
-                page = await awaited.without(done)
+                page = await awaited.removable_entries(done)
                 if dry_run:
                     count += len(page)
                     continue
-                for entries in await outbox_batches(Rows(lane, {}, CALL_S), page):
+                for entries in await split_outbox_entries(Rows(lane, {}, CALL_S), page):
                     count += await deleting.run(partial(remove_entries, entries), budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
@@ -198,8 +198,8 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
     }
     async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
-        receipts = Receipts(client, lane, commit, Cutoffs(finished=before, failed=before))
-        if await receipts.are_hidden():  # this command does not know the application's tasks
+        receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=before, failed=before))
+        if await receipts.is_table_hidden():  # this command does not know the application's tasks
             say(
                 "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
                 " again, or a task that reuses a key can skip its steps"
@@ -215,9 +215,9 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
         "if_orbit_denies": "old joins stay; asking whether Orbit can still retry their tasks takes tasks:read",
     }
     async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
-        joins = Joins(client, lane, commit)
+        joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
-        await Leftovers(client, lane, commit).date_bodies()
+        await LeftoverCleanup(client, lane, commit).date_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=before, failed=before))
             # This command deletes the outbox's row of a failed member while Orbit can still retry that.
@@ -234,7 +234,7 @@ async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) 
         "if_orbit_denies": "old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read",
     }
     async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
-        leftovers = Leftovers(client, lane, commit)
+        leftovers = LeftoverCleanup(client, lane, commit)
         await leftovers.remove_control_messages()
         await leftovers.remove_revocations(before)
         await leftovers.remove_bodies(before)
@@ -245,4 +245,4 @@ async def _note_losses(client: OrbitClient, settings: Settings) -> None:
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
         for one in (await client.list_subscriptions()).subscriptions:
             if one.binding is not UNSET and one.binding.name == settings.consumer_name:
-                await Gone(client, lane, settings.scope, one.subscription_id).note()
+                await PermanentLosses(client, lane, settings.scope, one.subscription_id).record()

@@ -36,24 +36,24 @@ from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
 from receiver.quarantine import resubmission
-from receiver.quarantine.refusal import different, explain
-from receiver.quarantine.retry import retry as apply_again
+from receiver.quarantine.refusal import differing_members, explain_refusal
+from receiver.quarantine.retry import retry_event as apply_again
 from receiver.quarantine.rows import Quarantine
 from receiver.records.body import Body, body_of
 from receiver.records.quarantine import State
 from receiver.repair import results
-from receiver.restore.deliveries import deliveries_in, frozen, tried_deliveries
+from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
 from receiver.settings import load_consume_settings, load_settings
 from receiver.setup.binding import check_binding
-from receiver.setup.names import names_of
-from receiver.setup.startup import check_again, check_at_start
+from receiver.setup.names import read_names
+from receiver.setup.startup import check_at_start, check_essentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
     from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from receiver.settings import ConsumeSettings, Settings
 
 CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
@@ -70,7 +70,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
     """Print the open rows, or all."""
     out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
     async with open_tables(settings) as (_, rows):
-        entries = await with_discards(await rows.entries())
+        entries = await with_discards(await rows.list_entries())
     with out.table(nothing="there are no refused events"):
         for entry in entries:
             if everything or entry.state is State.OPEN:
@@ -91,7 +91,7 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                 said |= (
                     damage("event", stored.event, is_object=True)
                     or damage("refused event", text, is_object=True)
-                    or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
+                    or {"different_members": msgspec.Raw(msgspec.json.encode(differing_members(stored.event, text)))}
                 )
                 if body_of(stored.event, stored.sha256) is Body.CHANGED:
                     said["detail"] = word(as_typed(CHANGED))
@@ -116,11 +116,11 @@ async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, ev
         fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", USAGE)
     if everything:
         async with open_tables(settings) as (_, rows):
-            delivery_ids = await resubmission.waiting(app, rows)
+            delivery_ids = await resubmission.find_ready_deliveries(app, rows)
         if not delivery_ids:
             say("no result waits for a task that has lost exactly_once; remove the option first")
             return
-    resubmitting = dataclasses.replace(settings, handler=resubmission.handler_for(app))
+    resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
     await _store(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
 
 
@@ -134,10 +134,10 @@ async def _store(
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
-        names, rows = await names_of(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
+        names, rows = await read_names(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
-        entries = [] if delivery_ids else reversed(await rows.entries())
-        states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
+        entries = [] if delivery_ids else reversed(await rows.list_entries())
+        states = await rows.read_states(delivery_ids) | {one.delivery_id: one.state for one in entries}
         states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
         chosen = delivery_ids or _with(State.OPEN, states)
         for delivery_id in chosen:
@@ -146,7 +146,7 @@ async def _store(
             elif "reason" not in (result := await _try(store, rows, delivery_id)):
                 stored.add(delivery_id)
             out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        earlier = [one.delivery_id for one in await rows.entries() if one.event_id == one.delivery_id in stored]
+        earlier = [one.delivery_id for one in await rows.list_entries() if one.event_id == one.delivery_id in stored]
     if stored:
         later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
         await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
@@ -162,7 +162,7 @@ async def _store(
 async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
     """Have Orbit send the failed deliveries that are not discarded."""
     async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
-        discarded = await rows.discarded()
+        discarded = await rows.discarded_event_ids()
 
         def wanted(one: DeliveryRecord) -> bool:
             return one.event_id not in discarded and cause in (None, one.cause)
@@ -178,18 +178,18 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     """Discard the chosen events, first here and then in Orbit."""
     _either(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
-        await check_again(lane)
+        await check_essentials(lane)
         rows = Quarantine(lane, **settings.scope)
         await rows.discard(*delivery_ids)  # first, so that it holds whatever Orbit says
-        known = set(await rows.states(delivery_ids))
+        known = set(await rows.read_states(delivery_ids))
         if cause is not None or known != set(delivery_ids):
             copy = partial(_discard_copies, rows=rows, delivery_ids=delivery_ids, cause=cause)
             if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
                 raise SystemExit(FAILURE)
             known.update(found or ())
         remains = await _discard_in_orbit(settings, rows, sorted(known))
-        states = await rows.states(known)
-        if cause is not None and not known and await rows.open_ids():
+        states = await rows.read_states(known)
+        if cause is not None and not known and await rows.open_delivery_ids():
             say(
                 "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
             )
@@ -212,14 +212,14 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
     out = Printer(as_json, ("delivery_id", "key", "handler", *first))
     async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
-        deliveries = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED)
+        deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
         known = {
             one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
-            for one in (await rows.entries() if deliveries else ())
+            for one in (await rows.list_entries() if deliveries else ())
         }
         others = [one.event_id for one in deliveries if one.event_id not in known]
         with suppress(HTTPError):  # an older node does not give its events out
-            async for event in frozen(client, settings.subscription_id, others):
+            async for event in fetch_events(client, settings.subscription_id, others):
                 known[event.event_id] = {"key": event.key, "handler": event.handler}
     with out.table(nothing="there are no expired deliveries"):
         for one in deliveries:
@@ -232,9 +232,13 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
     """Give expired deliveries more attempts."""
     _either(delivery_ids, everything, "--all")
     async with OrbitClient(settings.url, settings.credentials) as client:
-        listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []
+        listed = (
+            await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
+            if everything
+            else []
+        )
         chosen = delivery_ids or [one.delivery_id for one in listed]
-        granted = await results.grant(client, chosen, attempts)
+        granted = await results.grant_attempts(client, chosen, attempts)
     write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
 
@@ -255,7 +259,7 @@ async def _redeliver(
     client: OrbitClient, subscription_id: str, attempts: int, wanted: Callable[[DeliveryRecord], bool]
 ) -> tuple[int, int]:
     """Have Orbit send the `wanted` failed deliveries again. Return how many were waiting, and how many had expired."""
-    chosen = [one for one in await tried_deliveries(client, subscription_id) if wanted(one)]
+    chosen = [one for one in await list_tried_deliveries(client, subscription_id) if wanted(one)]
     return await results.redeliver(client, subscription_id, chosen, attempts)
 
 
@@ -263,10 +267,10 @@ async def _discard_copies(
     client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Collection[str], cause: str | None
 ) -> list[str]:
     """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
-    discarded = await rows.discarded()
+    discarded = await rows.discarded_event_ids()
     chosen = {
         one.delivery_id: one
-        for one in await tried_deliveries(client, subscription_id)
+        for one in await list_tried_deliveries(client, subscription_id)
         if one.delivery_id in delivery_ids or (cause is not None and cause_of(one, discarded) == cause)
     }
     await results.add_missing_rows(client, subscription_id, rows, chosen.values())
@@ -292,7 +296,7 @@ async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, st
     try:
         applied = await apply_again(store, rows, delivery_id)
     except (EventRefused, Undecided) as error:
-        reason = explain(error if isinstance(error, EventRefused) else error.failure)
+        reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
         is_defect = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
         todo = "; repair the function" if is_defect else ""
         return {"outcome": error.outcome, "reason": reason + todo}
@@ -312,7 +316,7 @@ def _unknown(delivery_id: str) -> str:
     return f"the quarantine has no event of delivery {delivery_id}; to list all, run: receiver quarantine list --all"
 
 
-def _members(entry: Entry) -> Members:
+def _members(entry: QuarantineEntry) -> Members:
     """Return the fields that are printed for a row of the quarantine, leaving out those that are None.
 
     The message of an exception is left out too, because it can have the user's data, as the event can.

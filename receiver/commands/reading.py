@@ -27,14 +27,14 @@ from receiver.records.quarantine import State
 from receiver.records.queries import CALL_S, Queries
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import SETTINGS_ERRORS, load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 
     from orbit.protocol.http.celery import CeleryHistory
     from orbit.terminal.lines import Members
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.queries import StoredEvent
     from receiver.settings import Settings
 
@@ -71,7 +71,7 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     """
     try:
         variables = {name: value for name, value in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
-        settings = await located(load_consume_settings(variables))
+        settings = await with_subscription(load_consume_settings(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
     except (OrbitError, EmbeddedFailed, *SETTINGS_ERRORS) as error:
@@ -89,7 +89,7 @@ async def discards_of_orbit(delivery_ids: Collection[str]) -> set[str]:
     return found or set()
 
 
-async def with_discards(entries: list[Entry]) -> list[Entry]:
+async def with_discards(entries: list[QuarantineEntry]) -> list[QuarantineEntry]:
     """Return the entries, with the state DISCARDED for each open one whose delivery was discarded in Orbit."""
     discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is State.OPEN])
     return [one._replace(state=State.DISCARDED) if one.delivery_id in discarded else one for one in entries]

@@ -9,10 +9,10 @@ from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
 from receiver.commands.reading import task_to_repair
 from receiver.commands.run import FAILURE, say, with_settings
-from receiver.repair.verify.reading import Reader
-from receiver.repair.verify.rebuild import rebuild
+from receiver.repair.verify.reading import TableReader
+from receiver.repair.verify.rebuild import rebuild_views
 from receiver.settings import load_dsn, warn_of_weak_tls
-from receiver.setup.startup import check_again
+from receiver.setup.startup import check_essentials
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -26,13 +26,15 @@ async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_
         task_id = await task_to_repair(task_id)
     changes = left = 0
     left_out: set[str] = set()
-    async with Reader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
+    async with TableReader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
         if not dry_run:
-            await check_again(lane)
-        with progress("rebuilding", await reader.size()) as reader.progress:
+            await check_essentials(lane)
+        with progress("rebuilding", await reader.estimate_rows()) as reader.progress:
             scopes = await reader.scopes()
             for scope in scopes:
-                done, rest, out = await rebuild(reader, lane, scope, include_refused=include_refused, dry_run=dry_run)
+                done, rest, out = await rebuild_views(
+                    reader, lane, scope, include_refused=include_refused, dry_run=dry_run
+                )
                 changes += done
                 left += rest
                 left_out |= out

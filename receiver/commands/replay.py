@@ -28,12 +28,12 @@ from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import MistakeKind
 from receiver.observe import mistakes
 from receiver.restore.fence import Fence
-from receiver.restore.gone import Gone
-from receiver.restore.replay import Replayed, Selection, replaying
+from receiver.restore.permanent_loss import PermanentLosses
+from receiver.restore.replay import ReplayCounts, ReplaySelection, open_replay
 from receiver.settings import UNNAMED_HANDLER, warn_of_weak_tls
 from receiver.setup.admission import Admission
 from receiver.setup.binding import BindingRefused, bind, check_binding
-from receiver.setup.names import names_of
+from receiver.setup.names import read_names
 from receiver.setup.probe import Probe
 from receiver.setup.startup import check_handler_tables
 
@@ -54,7 +54,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         say(f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago")
     # Earlier events first: they have the lower versions.
     sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
-    done = run(_replay(settings, [Selection(one, since, task_id) for one in sources], dry_run=dry_run))
+    done = run(_replay(settings, [ReplaySelection(one, since, task_id) for one in sources], dry_run=dry_run))
     stored = f"applied={done.applied} stale={done.stale} refused={done.refused}"
     skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
     write_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
@@ -77,7 +77,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         fail(f"Orbit has no result of task {task_id} for this subscription and credential", FAILURE)
 
 
-async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry_run: bool) -> Replayed:
+async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], *, dry_run: bool) -> ReplayCounts:
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-replay-check", allowance=settings.allowance) as lane,
@@ -90,7 +90,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
             await fence.resume(lane)
-        work = await stack.enter_async_context(replaying(client, settings, admission))
+        work = await stack.enter_async_context(open_replay(client, settings, admission))
         pages = {}
         for selection in selections:
             try:
@@ -106,7 +106,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
             for selection in pages:
                 if selection.source is ReplaySource.EARLIER and not await work.note_earlier(selection):
                     say("this Orbit cannot record results from before the subscription: replay again after a restore")
-            if await Gone(client, lane, settings.scope, settings.subscription_id).note():
+            if await PermanentLosses(client, lane, settings.scope, settings.subscription_id).record():
                 say("some lost results cannot be replayed, because Orbit has removed them; see: receiver status")
     source, since, task_id = selections[0]
     if source is ReplaySource.ACKNOWLEDGED:
@@ -146,7 +146,7 @@ async def _warn_of_dangers(
     usual = await mistakes.usual_handler(lane, settings)
     if usual and usual != UNNAMED_HANDLER and not is_handler_named(settings.handler, usual):
         _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
-    earlier = (await names_of(lane, settings.scope, subscription)).others
+    earlier = (await read_names(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
     if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
         _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")

@@ -24,11 +24,11 @@ from receiver.inbox.outcome import HandlerFailed
 from receiver.observe.mistakes import usual_handler
 from receiver.records import state
 from receiver.repair import RepairRefused
-from receiver.repair.reprocess.index import Index
-from receiver.repair.reprocess.run import BUDGET_S, Position, Run
-from receiver.repair.verify.reading import Reader
+from receiver.repair.reprocess.index import SubjectIndex
+from receiver.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
+from receiver.repair.verify.reading import TableReader
 from receiver.settings import load_mistakes, load_settings, warn_of_weak_tls
-from receiver.setup.startup import check_again
+from receiver.setup.startup import check_essentials
 
 if TYPE_CHECKING:
     from receiver.handler.mistakes import Mistakes
@@ -67,7 +67,7 @@ async def _reprocess(
 ) -> Position:
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
-            await check_again(lane)
+            await check_essentials(lane)
             if reason := await state.usable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             if is_handler_named(function, await usual_handler(lane, settings) or ""):
@@ -75,11 +75,11 @@ async def _reprocess(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
                     " rows or adds to a number, that is done a second time"
                 )
-            async with Reader(settings.dsn) as reader:
-                size = await reader.size()
-            with closing(Index()) as index:
+            async with TableReader(settings.dsn) as reader:
+                size = await reader.estimate_rows()
+            with closing(SubjectIndex()) as index:
                 handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
-                return await _finish(Run(lane, index, settings.scope, name, handler), index, size)
+                return await _finish(ReprocessRun(lane, index, settings.scope, name, handler), index, size)
     except HandlerFailed as failed:
         if details and failed.error is not None:
             for line in "".join(traceback.format_exception(failed.error)).splitlines():
@@ -89,7 +89,7 @@ async def _reprocess(
         raise RepairRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
 
 
-async def _finish(work: Run, index: Index, size: int) -> Position:
+async def _finish(work: ReprocessRun, index: SubjectIndex, size: int) -> Position:
     position = await work.begin()
     if position.finished:
         say("this run had already finished; to start again, give --run another name")

@@ -25,7 +25,7 @@ from receiver.commands.orbit import SERVICES, orbit_variables
 from receiver.django.config import from_django
 from receiver.embedded.child import EmbeddedFailed
 from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS, check_orbit_is_named, load_consume_settings, load_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
@@ -126,7 +126,7 @@ def errors_end_the_command() -> Iterator[None]:
 
 def read_located() -> ConsumeSettings:
     """Read the settings of `consume`, and ask Orbit for the subscription if none is configured."""
-    return run(located(read_settings(load_consume_settings)))
+    return run(with_subscription(read_settings(load_consume_settings)))
 
 
 def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:

@@ -117,7 +117,7 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
 async def _named(settings: Settings, queries: Queries, rows: Quarantine, typed: str, *, as_json: bool) -> NamedTask:
     """Only ask Orbit for an id that the receiver's tables do not know. Exit if it names a blocked task."""
     task_id = as_orbit_id(typed)
-    if task_id is not None and (await queries.view(task_id) or await rows.about(task_id, None)):
+    if task_id is not None and (await queries.view(task_id) or await rows.search(task_id, None)):
         return NamedTask(task_id)
     if (history := await history_named(typed)) is None:
         await _exit_if_flow(settings, typed, as_json=as_json)
@@ -178,7 +178,7 @@ async def _story(sent: Entry) -> Members:
 async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
     """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
-    for one in await with_discards(await rows.about(task_id, key)):
+    for one in await with_discards(await rows.search(task_id, key)):
         cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is State.DISCARDED else "")
         failed.append(FailedResult(one.delivery_id, one.task_id, one.key, one.handler, cause))
     asking = partial(failed_in_orbit, task_id=task_id, key=key)

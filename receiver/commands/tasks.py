@@ -27,7 +27,7 @@ from receiver.observe.tasks.lists import Filter, page_of
 from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
 from receiver.observe.tasks.state import State
 from receiver.settings import SETTINGS_ERRORS, load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -140,7 +140,7 @@ async def say_state(settings: Settings, text: str) -> None:
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
             variables = {name: one for name, one in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
-            whole = await located(load_consume_settings(variables))
+            whole = await with_subscription(load_consume_settings(variables))
             async with OrbitClient(whole.url, whole.credentials) as client:
                 task = await find(await Reader.open(whole, client, lanes), text)
         if task is not None:

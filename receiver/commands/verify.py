@@ -15,9 +15,9 @@ from receiver.commands.reading import discards_of_orbit
 from receiver.commands.run import FAILURE, clear_line, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.records.outbox.rows import Outbox
-from receiver.repair.verify.examine import examine
-from receiver.repair.verify.platform import compare, compare_outbox
-from receiver.repair.verify.reading import Reader
+from receiver.repair.verify.examine import find_faults
+from receiver.repair.verify.orbit_comparison import compare_inbox, compare_outbox
+from receiver.repair.verify.reading import TableReader
 from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.restore.loss import LossCheck
 from receiver.settings import load_dsn, warn_of_weak_tls
@@ -42,8 +42,8 @@ def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
 async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collection[str], *, as_json: bool) -> int:
     begun = time.monotonic()
     found = 0
-    async with Reader(dsn) as reader:
-        with progress("checking", await reader.size()) as reader.progress:
+    async with TableReader(dsn) as reader:
+        with progress("checking", await reader.estimate_rows()) as reader.progress:
             async for scope, every in _everything(reader, settings):
                 faults = [fault for fault in every if fault.problem not in ignored]
                 found += len(faults)
@@ -51,17 +51,19 @@ async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collectio
                     clear_line()
                     write_lines(*(_line(scope, fault, as_json=as_json) for fault in faults))
     problems = "no problems" if found == 0 else f"{found} problem{'s' * (found > 1)}"
-    say(f"{reader.events} events and {reader.views} views in {time.monotonic() - begun:.0f} s: {problems}")
+    say(f"{reader.events_read} events and {reader.views_read} views in {time.monotonic() - begun:.0f} s: {problems}")
     return found
 
 
-async def _everything(reader: Reader, settings: ConsumeSettings | None) -> AsyncIterator[tuple[Scope, list[Fault]]]:
+async def _everything(
+    reader: TableReader, settings: ConsumeSettings | None
+) -> AsyncIterator[tuple[Scope, list[Fault]]]:
     for scope in await reader.scopes():
         # They come first, because they say that a stored event may be wrong, and not its view.
-        refused = await reader.refused(scope)
+        refused = await reader.open_refusals(scope)
         discarded = await discards_of_orbit([one.delivery_id for one in refused])
         yield scope, [_refused(one) for one in refused if one.delivery_id not in discarded]
-        async for faults in examine(reader, scope):
+        async for faults in find_faults(reader, scope):
             yield scope, faults
     if settings is not None:
         scope = Scope(settings.consumer_name, settings.credentials.queue_id)
@@ -69,11 +71,13 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
             await find_subscription(client, settings)
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
                 check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
-                async for faults in compare(client, settings.subscription_id, reader, scope, check):
+                async for faults in compare_inbox(client, settings.subscription_id, reader, scope, check):
                     yield scope, faults
-                async for faults in compare_outbox(client, Outbox(lane, scope.queue_id), check.gone.removed_until):
+                async for faults in compare_outbox(
+                    client, Outbox(lane, scope.queue_id), check.permanent_losses.removed_until
+                ):
                     yield scope, faults
-                if until := await check.gone.removed_until():
+                if until := await check.permanent_losses.removed_until():
                     clear_line()
                     say(f"Orbit has removed the events up to {until}, so only the last of them were compared")
 

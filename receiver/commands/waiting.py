@@ -28,7 +28,7 @@ from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
 from receiver.records.state import CALL_S
 from receiver.settings import check_options, load_dsn, load_settings
-from receiver.setup.binding import unless_older
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -110,7 +110,7 @@ async def _outage_of_database(dsn: DSN) -> str | None:
 async def _outage_of_orbit(settings: Settings) -> str | None:
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            await unless_older(client.get_permissions())
+            await none_if_unsupported(client.get_permissions())
     except (HTTPError, InvalidResponse, TransportError) as error:
         if isinstance(error, HTTPError | InvalidResponse) and error.status not in NOT_AVAILABLE:
             raise

@@ -18,7 +18,7 @@ from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_inbox, receiver_outbox, receiver_state
 from receiver.records.state import CALL_S
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn
-from receiver.setup.spelling import setting_like
+from receiver.setup.spelling import similar_setting
 
 _NO_SIGN: Final = (
     *(DSN_VARIABLE, PRUNE_DSN_VARIABLE, ALIAS_SETTING, MESSAGES_VARIABLE),
@@ -33,7 +33,7 @@ def settings_have_orbit() -> bool:
     names = [name for name in os.environ if unless_blank(os.environ, name)]
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
-    if any(setting.removesuffix("_FILE") not in _NO_SIGN for setting in filter(None, map(setting_like, names))):
+    if any(setting.removesuffix("_FILE") not in _NO_SIGN for setting in filter(None, map(similar_setting, names))):
         return True
     return is_django_app_ready() and _django_has_orbit()
 

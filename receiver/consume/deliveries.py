@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from receiver.consume.own_retries import OwnRetries
     from receiver.inbox.queue import FinalDecision, InboxQueue
     from receiver.observe.tally import Tally
-    from receiver.quarantine.keeper import Keep
+    from receiver.quarantine.keeper import KeepRefusedEvent
 
 _AFTER_DEPLOY: Final = "nothing, if a newer release knows this task: the result waits for one of its processes"
 
@@ -56,7 +56,14 @@ class DeliveryHandler:
     """
 
     def __init__(
-        self, queue: InboxQueue, tally: Tally, keep: Keep, *, own_retries: OwnRetries, name: str, subscription_id: str
+        self,
+        queue: InboxQueue,
+        tally: Tally,
+        keep: KeepRefusedEvent,
+        *,
+        own_retries: OwnRetries,
+        name: str,
+        subscription_id: str,
     ) -> None:
         self._queue = queue
         self._own_retries = own_retries

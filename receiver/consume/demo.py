@@ -28,7 +28,7 @@ from receiver.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.records.queries import CALL_S, Queries
-from receiver.setup.binding import read_database
+from receiver.setup.binding import read_database_identity
 from receiver.setup.startup import check_at_start
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Demo:
         """
         await check_at_start(self._lane)
         # The demo's subscription is new and has no binding, so only the database can tell that there is a handler.
-        if (await read_database(self._lane, self._settings)).handler:
+        if (await read_database_identity(self._lane, self._settings)).handler:
             raise DemoFailed(
                 f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"
                 " give the demo a queue that nobody else uses"

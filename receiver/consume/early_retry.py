@@ -35,13 +35,13 @@ from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
 from receiver.inbox.queue import Entry as QueueEntry
 from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import GIVEN_UP, Refusal
-from receiver.quarantine.retry import WITHIN_S, retry_in
+from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
+from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
 from receiver.records.quarantine import MOST
 from receiver.repair import results
-from receiver.restore.deliveries import discarded_in_orbit, frozen
-from receiver.setup.binding import unless_older
+from receiver.restore.deliveries import discarded_in_orbit, fetch_events
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from typing import Never
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.inbox.queue import FinalDecision, InboxQueue
     from receiver.observe.tally import Tally
-    from receiver.quarantine.rows import Entry, Quarantine
+    from receiver.quarantine.rows import Quarantine, QuarantineEntry
     from receiver.setup.admission import Admission
 
 EVERY_S: Final = 15.0
@@ -61,7 +61,7 @@ CAUSES: Final = 16
 AT_ONCE: Final = 64
 """So many events are taken over together, which limits their memory."""
 REQUESTS_S: Final = 3.0
-LEASE_S: Final = int(2 * WITHIN_S)
+LEASE_S: Final = int(2 * RETRY_TIMEOUT_S)
 
 _log: Final = get_logger(__name__)
 
@@ -131,7 +131,11 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the other loop reports what does not pass
-                kept = set() if self._queue.health.outage else await if_migrated(self._quarantine.open_ids()) or set()
+                kept = (
+                    set()
+                    if self._queue.health.outage
+                    else await if_migrated(self._quarantine.open_delivery_ids()) or set()
+                )
                 seen = kept - await self._take_over(kept - seen)
 
     async def _take_over(self, delivery_ids: set[str]) -> set[str]:
@@ -140,7 +144,7 @@ class EarlyRetry:
             return set()
         unknown = {
             one.event_id: one.delivery_id
-            for one in await self._quarantine.waiting(2 * MOST)
+            for one in await self._quarantine.list_open(2 * MOST)
             # This is a stored format: in all releases, a detail begins with the class of the exception. The row may be
             # an older release's, which would not fill a column of its own.
             if one.delivery_id in delivery_ids and one.event_id and one.detail.startswith(NoRoute.__name__)
@@ -152,7 +156,7 @@ class EarlyRetry:
         discarded = await discarded_in_orbit(self._client, self._subscription_id, unknown.values())
         wanted, undecided = [name for name in unknown if unknown[name] not in discarded], set()
         for at in range(0, len(wanted), AT_ONCE):
-            read = frozen(self._client, self._subscription_id, wanted[at : at + AT_ONCE])
+            read = fetch_events(self._client, self._subscription_id, wanted[at : at + AT_ONCE])
             for event_id, decision in (
                 await self._try([one async for one in read if self._queue.knows_task_type(one)])
             ).items():
@@ -167,7 +171,7 @@ class EarlyRetry:
             await asyncio.sleep(EVERY_S)
             try:
                 # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
-                kept = await if_migrated(self._quarantine.open_ids())
+                kept = await if_migrated(self._quarantine.open_delivery_ids())
                 failing = (failing or kept != set()) and await self._round()
                 if kept:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
                     await self._quarantine.discard(*await discarded_in_orbit(self._client, self._subscription_id, kept))
@@ -177,7 +181,7 @@ class EarlyRetry:
 
     async def _round(self) -> bool:
         """Try one event of each cause. Return whether any were waiting."""
-        failures = await unless_older(self._client.list_failures(self._subscription_id))
+        failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
         causes_now = failures.causes if failures else []
         groups = [one for one in causes_now if one.waiting and one.cause not in {DISCARDED, RETRYING}]
         if not groups or self._queue.health.outage:
@@ -185,7 +189,7 @@ class EarlyRetry:
         if await self._is_paused():
             return True
         causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
-        events = [one async for one in frozen(self._client, self._subscription_id, list(causes))]
+        events = [one async for one in fetch_events(self._client, self._subscription_id, list(causes))]
         for event_id, decision in (await self._try(events, largest_group=1)).items():
             if isinstance(decision, Acknowledge):
                 await self._make_due(causes[event_id])
@@ -217,7 +221,7 @@ class EarlyRetry:
 
     async def _take_requests(self, draining: asyncio.Event) -> None:
         for_others = set()
-        async for delivery_id in self._quarantine.requests():
+        async for delivery_id in self._quarantine.requested_retries():
             if draining.is_set():
                 return
             if delivery_id in self._for_others:
@@ -232,15 +236,15 @@ class EarlyRetry:
                     await self._carry_out(entry, event)
         self._for_others = for_others
 
-    def _has_function(self, entry: Entry, event: Event | str) -> bool:
+    def _has_function(self, entry: QuarantineEntry, event: Event | str) -> bool:
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
         return isinstance(event, str) or self._queue.knows_task_type(event)
 
-    async def _carry_out(self, entry: Entry, event: Event | str) -> None:
+    async def _carry_out(self, entry: QuarantineEntry, event: Event | str) -> None:
         try:
             with self._admission.requested(entry.event_id):
-                applied = await retry_in(self._queue, self._quarantine, entry.delivery_id)
+                applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
         except EventRefused as error:
             await self._refuse(entry, event, error.outcome, error)
         except Undecided as error:
@@ -259,18 +263,18 @@ class EarlyRetry:
                 await self._tell_orbit(entry)
                 await self._quarantine.end_request(entry.delivery_id)
 
-    async def _refuse(self, entry: Entry, event: Event | str, outcome: Outcome, error: Exception) -> None:
+    async def _refuse(self, entry: QuarantineEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
         """Record the new cause, which ends the request. A discarded event stays so, and is not announced again."""
-        refused = Refusal.of(entry.delivery_id, event, outcome, error)
+        refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
         if entry.has_given_up:
-            refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP}")
+            refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         raised = error.error if isinstance(error, HandlerFailed) else None
         _log.error(
             "requested retry failed", **_about(entry), reason=refused.detail, **details(raised) if raised else {}
         )
         await self._quarantine.keep(refused, even_if_full=True)
 
-    async def _tell_orbit(self, entry: Entry) -> None:
+    async def _tell_orbit(self, entry: QuarantineEntry) -> None:
         """Have a stored event delivered again, because only that acknowledges it."""
         client, subscription_id = self._client, self._subscription_id
         try:
@@ -294,5 +298,5 @@ def _parsed(text: str) -> Event | str:
         return text
 
 
-def _about(entry: Entry) -> dict[str, str | None]:
+def _about(entry: QuarantineEntry) -> dict[str, str | None]:
     return {"delivery_id": entry.delivery_id, "event_id": entry.event_id, "key": entry.key, "handler": entry.handler}

@@ -16,7 +16,7 @@ from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.inbox.decision import retry_delay
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import GIVEN_UP, Refusal
+from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
@@ -40,14 +40,14 @@ class OwnRetries:
     async def ending(self, delivery: Delivery, answer: Retrying | GivingUp) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it."""
         event, error = delivery.event, answer.error
-        failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, GIVEN_UP, error)
+        failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, GIVEN_UP_SUFFIX, error)
         about = {"event_id": event.event_id, "key": event.key, "handler": event.handler, "attempt": delivery.attempt}
         if isinstance(answer, Retrying):
             _log.info("task will be tried again", **about, delay_s=answer.delay_s, reason=failure.signature)
             await self._make_room(delivery)
             return NeverAtOnce(answer.delay_s, cause=RETRYING)
         try:
-            refused = Refusal.of(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
+            refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
             await self._quarantine.give_up(delivery.delivery_id, event, answer.end)
         except DatabaseError as problem:

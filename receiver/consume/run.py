@@ -37,13 +37,13 @@ from receiver.observe.node import NodeReader
 from receiver.observe.tally import Tally
 from receiver.observe.waiting import count_waiting
 from receiver.outbox.relay import Relay
-from receiver.quarantine.keeper import Keeper
+from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.prune.needs import require_needs
-from receiver.repair.prune.retention import Remover
-from receiver.repair.verify.examine import consistent
+from receiver.repair.prune.requirements import check_requirements
+from receiver.repair.prune.retention import RetentionJob
+from receiver.repair.verify.examine import are_tables_consistent
 from receiver.repair.verify.rules import Scope
-from receiver.restore.derived import compare_derived
+from receiver.restore.derived_tasks import compare_derived_tasks
 from receiver.restore.fence import Fence
 from receiver.restore.loss import LossCheck
 from receiver.restore.recovery import Recovery
@@ -53,7 +53,7 @@ from receiver.setup.binding import bind
 from receiver.setup.connections import warn_of_limit
 from receiver.setup.probe import Probe
 from receiver.setup.startup import check_handler_tables
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -137,7 +137,7 @@ async def consume(
             observer=_apply_back_pressure(settings.handler, at_once),
         )
         await stack.enter_async_context(queue)
-        keeper = Keeper(Quarantine(keeping, **settings.scope))
+        keeper = QuarantineWriter(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
         tally = Tally()
         handler = DeliveryHandler(
@@ -162,12 +162,12 @@ async def consume(
         relay = Relay(
             client,
             lanes,
-            _never if settings.embedded else check.gone.removed_until,
+            _never if settings.embedded else check.permanent_losses.removed_until,
             shutdown.drain,
             _checks(client, lanes, settings, admission),
             is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
-        tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
+        tables_fit = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
         loss = LossWatch(
             check,
@@ -228,7 +228,7 @@ async def consume(
                     allowance.close_spare(),
                 ]
                 if removes:
-                    remover = Remover(client, lanes, settings, fence.check, admission.earlier_names)
+                    remover = RetentionJob(client, lanes, settings, fence.check, admission.earlier_names)
                     watches.append(remover.run(retention))
                 await _run(consumer, relay, watches, shutdown)
         finally:
@@ -237,7 +237,7 @@ async def consume(
 
 async def locate(settings: ConsumeSettings) -> ConsumeSettings:
     """Return the settings with the subscription's id, waiting while Orbit is not available. Safe to cancel."""
-    return await reach_orbit(partial(located, settings))
+    return await reach_orbit(partial(with_subscription, settings))
 
 
 async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
@@ -303,7 +303,7 @@ def _checks(
         lanes,
         settings.credentials.queue_id,
         lambda: [settings.consumer_name, *admission.earlier_names],
-        partial(compare_derived, client, lanes),
+        partial(compare_derived_tasks, client, lanes),
     ).check_due
 
 
@@ -328,7 +328,7 @@ async def _check_both(
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
     if retention is not None:
-        await reach_orbit(partial(require_needs, client, probe.lane), has_answered=True)
+        await reach_orbit(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await reach_orbit(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
     await note_handler(probe.lane, settings, admission.earlier_names)
@@ -344,7 +344,7 @@ async def _pause_in_outages(
         # The fence must learn of a missing database, and of a replay. The probe then reports what is wrong.
         with suppress(DatabaseError):
             await advance_fence()
-        return await probe.passes(in_doubt, probes)
+        return await probe.is_outage_over(in_doubt, probes)
 
     while True:
         await health.until_outage(partial(store.recorded, ()))

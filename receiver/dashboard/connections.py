@@ -14,7 +14,7 @@ from receiver.handler.call import HANDLER_VARIABLE
 from receiver.records.access import if_migrated
 from receiver.records.state import CALL_S, embedded_queue
 from receiver.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
@@ -52,7 +52,7 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
-    return Connections(await located(settings, client), client, lanes, {})
+    return Connections(await with_subscription(settings, client), client, lanes, {})
 
 
 async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:

@@ -14,8 +14,8 @@ from orbit.mysql.errors import DatabaseError
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.inbox.attempts import RETRYING
-from receiver.restore.deliveries import PAGE, deliveries_in
-from receiver.setup.binding import unless_older
+from receiver.restore.deliveries import PAGE_SIZE, list_deliveries_in_state
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -72,10 +72,10 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
-    first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE) for state in _WAITING}
+    first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING}
     waiting = [one for page in first.values() for one in page.deliveries]
-    expired = await deliveries_in(client, subscription_id, DeliveryState.EXPIRED)
-    failures = await unless_older(client.list_failures(subscription_id))
+    expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
+    failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
         async with asyncio.timeout(DISCARDS_S):

@@ -14,8 +14,8 @@ from receiver.observe.flows import progress_of
 from receiver.records.event_sql import KEY_INDEX
 from receiver.records.outbox.states import RowState
 from receiver.records.queries import TooLarge
-from receiver.restore.deliveries import frozen, tried_deliveries
-from receiver.setup.binding import unless_older
+from receiver.restore.deliveries import fetch_events, list_tried_deliveries
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -113,16 +113,16 @@ async def failed_in_orbit(
 
     Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
-    if not (failures := await unless_older(client.list_failures(subscription_id))) or not failures.causes:
+    if not (failures := await none_if_unsupported(client.list_failures(subscription_id))) or not failures.causes:
         return []
     unfinished: set[str] = set()
     for task in [task_id] if task_id else [one.task_id for one in (await client.find_tasks(key or "")).tasks]:
         for source in (ReplaySource.SUBSCRIBED, ReplaySource.ACKNOWLEDGED):  # the second list is a part of the first
             page = await client.list_replay(subscription_id, source=source, task_id=task)
             unfinished ^= {one.event_id for one in page.entries}
-    tried = {one.event_id: one for one in await tried_deliveries(client, subscription_id)} if unfinished else {}
+    tried = {one.event_id: one for one in await list_tried_deliveries(client, subscription_id)} if unfinished else {}
     return [
         FailedResult(tried[event.event_id].delivery_id, event.task_id, event.key, event.handler, cause)
-        async for event in frozen(client, subscription_id, sorted(unfinished & tried.keys()))
+        async for event in fetch_events(client, subscription_id, sorted(unfinished & tried.keys()))
         if (cause := tried[event.event_id].cause)
     ]

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from receiver.observe.node import NodeReader
     from receiver.observe.tally import Tally
     from receiver.outbox.relay import Relay
-    from receiver.quarantine.keeper import Keeper
+    from receiver.quarantine.keeper import QuarantineWriter
     from receiver.quarantine.rows import Quarantine
     from receiver.records.beat.lease import Lease
     from receiver.restore.watch import LossWatch
@@ -67,7 +67,7 @@ class Monitor:
         consumer: EventConsumer,
         store: Store,
         quarantine: Quarantine,
-        keeper: Keeper,
+        keeper: QuarantineWriter,
         lanes: LanePool,
         database: Health,
         tally: Tally,
@@ -184,7 +184,7 @@ class Monitor:
     async def _count(self) -> int | None:
         """Count the refused events that wait for a person, or return None if the database does not tell."""
         try:
-            return len(await self._quarantine.open_ids(budget_s=ANSWER_S))
+            return len(await self._quarantine.open_delivery_ids(budget_s=ANSWER_S))
         except DatabaseError:
             return None
 
@@ -293,7 +293,7 @@ class Monitor:
             self._mistakes.count,
         )
         if self.loss.missing is not None:
-            lost = self.loss.missing + self.loss.gone
+            lost = self.loss.missing + self.loss.lost_for_good
             yield metrics.gauge(
                 "receiver_missing_events",
                 "A lower bound on acknowledged events that are not stored. Those that Orbit has removed count until"

@@ -33,7 +33,7 @@ from receiver.records.outbox.rows import Outbox, Summary
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.loss import LossCheck, NodeTooOld
-from receiver.restore.lost_tasks import LatestLost, latest_lost
+from receiver.restore.lost_tasks import RecentLostTasks, find_recent_lost_tasks
 from receiver.settings import ConsumeSettings
 from receiver.setup.startup import check_quarantine
 
@@ -56,7 +56,7 @@ _NO_TABLE: Final = (
     " `receiver replay --missing`"
 )
 
-_RECENT_LOST: Final = RecentSearches[LatestLost](has_findings=lambda lost: bool(lost.tasks.keys))
+_RECENT_LOST: Final = RecentSearches[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
 _RECENT_STALLS: Final = RecentSearches[Stalls](has_findings=lambda stalls: bool(stalls.stalled))
 
 T = TypeVar("T")
@@ -124,13 +124,15 @@ async def survey(
     )
     loss: dict[str, Any] | str = {}
     coverage: dict[str, Any] = {}
-    lost: LatestLost | str = LatestLost()
+    lost: RecentLostTasks | str = RecentLostTasks()
     if not isinstance(database, str) and not isinstance(backlog, str):
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         loss = await answered(_missing(check, coverage, compare_s))
         if database[SIGNS]["outbox"] is not None:
             rows = Outbox(lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
-            find_lost = partial(latest_lost, client, rows, check.gone.removed_until, is_brief=is_brief)
+            find_lost = partial(
+                find_recent_lost_tasks, client, rows, check.permanent_losses.removed_until, is_brief=is_brief
+            )
             lost = await answered(_RECENT_LOST.answer(settings.subscription_id, find_lost) if is_brief else find_lost())
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
     checks = found.pop(CHECKS, {})
@@ -251,7 +253,7 @@ async def _database(
         found |= beat_fields(lease, [] if is_brief else await beat.entries(lease))
     found["quarantined"] = None
     if not await lane.read(check_quarantine, budget_s=ANSWER_S):
-        waiting = await Quarantine(lane, **settings.scope).open_ids()
+        waiting = await Quarantine(lane, **settings.scope).open_delivery_ids()
         with suppress(OrbitError):  # the question for the backlog reports it
             waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
         found["quarantined"] = len(waiting)
@@ -274,11 +276,11 @@ async def _missing(check: LossCheck, coverage: dict[str, Any], within_s: float) 
     """
     try:
         async with asyncio.timeout(within_s):
-            if until := await check.gone.removed_until():
+            if until := await check.permanent_losses.removed_until():
                 coverage["not_compared_until"] = until
-            if gone := await check.gone.find():
+            if gone := await check.permanent_losses.find():
                 coverage["gone_at_least"] = len(gone)
-            return {"missing_at_least": len(await check.missing())}
+            return {"missing_at_least": len(await check.find_missing())}
     except NodeTooOld as error:
         return {"missing_unknown": str(error)}
     except TimeoutError:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
-from receiver.quarantine.refusal import KEPT, Refusal
+from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 
 if TYPE_CHECKING:
@@ -23,34 +23,34 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.outcome import Outcome
 
-WAITING: Final = 1000
-WAITING_LENGTH: Final = 16 * 1024 * 1024
-"""The most characters that all queued events may have together. `WAITING` limits their number.
+MAX_QUEUED_EVENTS: Final = 1000
+MAX_QUEUED_CHARACTERS: Final = 16 * 1024 * 1024
+"""The most characters that all queued events may have together. `MAX_QUEUED_EVENTS` limits their number.
 
 The limits are generous, because a subscription's whole window of events can fail at once.
 """
 
-LAST_S: Final = 0.5
+SHUTDOWN_WAIT_S: Final = 0.5
 """How long a shutdown waits for the queued events to be written."""
 
-QUIET_S: Final = 10.0
+PAUSE_S: Final = 10.0
 """How long writes pause when the table is full, and how long a warning is not repeated.
 
 Thousands of events can fail together.
 """
 
-Keep: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
+KeepRefusedEvent: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
 """The type of `Keeper.keep`."""
 
 _log: Final = get_logger(__name__)
 
 
-class Keeper:
+class QuarantineWriter:
     """Writes refused events to the quarantine, one at a time. `failed` counts the events that could not be written."""
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
-        self._waiting: asyncio.Queue[Refusal] = asyncio.Queue(WAITING)
+        self._waiting: asyncio.Queue[RefusedEvent] = asyncio.Queue(MAX_QUEUED_EVENTS)
         self._length = 0
         self._full_until = 0.0
         self._quiet_until: dict[str, float] = {}
@@ -58,10 +58,10 @@ class Keeper:
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
         """Queue an event, or the text of an invalid one, for writing if `outcome` is in KEPT. This never waits."""
-        if outcome not in KEPT:
+        if outcome not in QUARANTINED_OUTCOMES:
             return
-        refused = Refusal.of(delivery_id, event, outcome, error)
-        if self._waiting.full() or self._length + len(refused.text) > WAITING_LENGTH:
+        refused = RefusedEvent.from_error(delivery_id, event, outcome, error)
+        if self._waiting.full() or self._length + len(refused.text) > MAX_QUEUED_CHARACTERS:
             self._fail(refused, "too many events were refused at the same time")
         else:
             self._length += len(refused.text)
@@ -69,7 +69,7 @@ class Keeper:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Write queued events while the context is open. At its exit, wait at most `LAST_S` for the remaining ones."""
+        """Write queued events while the context is open. At its exit, wait at most `SHUTDOWN_WAIT_S` for the remaining ones."""
         task = asyncio.create_task(self._run(), name="receiver-quarantine")
         try:
             yield
@@ -82,7 +82,7 @@ class Keeper:
 
     async def _finish(self) -> None:
         try:
-            async with asyncio.timeout(LAST_S):
+            async with asyncio.timeout(SHUTDOWN_WAIT_S):
                 await self._waiting.join()
         except TimeoutError:
             while not self._waiting.empty():
@@ -98,7 +98,7 @@ class Keeper:
                 else:
                     await self._quarantine.keep(refused)
             except QuarantineFull as error:
-                self._full_until = time.monotonic() + QUIET_S
+                self._full_until = time.monotonic() + PAUSE_S
                 self._fail(refused, str(error))
             except DatabaseError as error:
                 self._fail(refused, str(error))
@@ -107,9 +107,9 @@ class Keeper:
             finally:
                 self._waiting.task_done()
 
-    def _fail(self, refused: Refusal, reason: str) -> None:
+    def _fail(self, refused: RefusedEvent, reason: str) -> None:
         self.failed += 1
         if (now := time.monotonic()) >= self._quiet_until.get(reason, 0.0):
-            self._quiet_until[reason] = now + QUIET_S
+            self._quiet_until[reason] = now + PAUSE_S
             names = {name: getattr(refused, name) for name in ("delivery_id", "event_id", "key", "handler")}
             _log.warning("refused event not kept", **names, reason=reason, not_kept_since_start=self.failed)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str, Any] | None:
+def failure_notice_row(event: Event, end: Mapping[str, object] | None = None) -> dict[str, Any] | None:
     """Return the row for the outbox, or None if the event is no body of Celery. Without `end`, a person has decided."""
     if exactly_once.versions_in(event) not in exactly_once.CELERY_BODIES:
         return None
@@ -35,6 +35,6 @@ def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str
     return by_payload(row_of(*task), task.key)
 
 
-def named_insert(row: dict[str, Any]) -> Statement:
+def notice_insert_statement(row: dict[str, Any]) -> Statement:
     """Return the INSERT of such a row, in the form that a lane executes."""
     return named(insert_for(row))

@@ -19,18 +19,20 @@ from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-KEPT: Final = frozenset({Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED})
+QUARANTINED_OUTCOMES: Final = frozenset(
+    {Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED}
+)
 """The outcomes after which an event is kept."""
 
 DETAIL_LENGTH: Final = 500
-GIVEN_UP: Final = "the task has given up"
+GIVEN_UP_SUFFIX: Final = "the task has given up"
 """The end of the detail of a body that has failed for good by its own rules. Stored rows have it."""
 
-_NAMES: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
+_IDENTIFIER_PARSERS: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Refusal:
+class RefusedEvent:
     """A refused event. `text` is the canonical text of the event as it arrived.
 
     `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
@@ -53,18 +55,18 @@ class Refusal:
     message: str | None = field(default=None, repr=False)
 
     @classmethod
-    def of(cls, delivery_id: str, event: Event | str, reason: Outcome, error: Exception) -> Self:
+    def from_error(cls, delivery_id: str, event: Event | str, reason: Outcome, error: Exception) -> Self:
         """Describe an event, or the canonical text of one that is not valid."""
         if isinstance(event, str):
             text, sha256 = event, hashlib.sha256(event.encode()).hexdigest()
-            event_id, task_id, key, handler = names_in(text)
+            event_id, task_id, key, handler = read_identifiers(text)
         else:
             text, sha256 = event.text, event.sha256
             event_id, task_id, key, handler = event.event_id, event.task_id, event.key, event.handler
         return cls(
             delivery_id=delivery_id,
             reason=reason,
-            detail=explain(error),
+            detail=explain_refusal(error),
             text=text,
             sha256=sha256,
             event_id=event_id,
@@ -72,7 +74,7 @@ class Refusal:
             recorded_sha256=error.recorded_sha256 if isinstance(error, EventConflict) else None,
             key=key,
             handler=handler,
-            message=None if isinstance(event, str) else _message_of(event, error),
+            message=None if isinstance(event, str) else _exception_message(event, error),
         )
 
     @property
@@ -88,7 +90,7 @@ def split_detail(stored: str) -> tuple[str, str | None]:
     return detail, message or None
 
 
-def cause_in(reason: Outcome, detail: str) -> str:
+def delivery_cause(reason: Outcome, detail: str) -> str:
     """Return the cause of a refusal as Orbit has it for a delivery; see `receiver.inbox.cause`."""
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
@@ -96,45 +98,45 @@ def cause_in(reason: Outcome, detail: str) -> str:
     return f"{reason}: {signature.partition(': ')[0]}"
 
 
-class _Message(msgspec.Struct):
+class _CeleryMessage(msgspec.Struct):
     encrypted: object = None
 
 
-def _message_of(event: Event, error: Exception) -> str | None:
+def _exception_message(event: Event, error: Exception) -> str | None:
     """Only for Celery, because Orbit also keeps the messages of its ordinary tasks, and those of no others."""
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
     if versions_in(event) not in CELERY_BODIES:
         return None
-    if msgspec.json.decode(payload_in(event), type=_Message).encrypted is not None:
+    if msgspec.json.decode(payload_in(event), type=_CeleryMessage).encrypted is not None:
         return ENCRYPTED
     text = str(TracebackException(type(error.error), error.error, None, limit=0))  # it survives a broken `__str__`
     return text[:DETAIL_LENGTH].encode(errors="backslashreplace").decode() or None
 
 
-def explain(error: Exception) -> str:
+def explain_refusal(error: Exception) -> str:
     """Return a readable reason for the refusal. It omits the digests of a conflict, which have their own fields."""
     if isinstance(error, EventConflict):
         return "the inbox has another event with this id"
     return (error.cause if isinstance(error, HandlerFailed) else str(error))[:DETAIL_LENGTH]
 
 
-def different(one: str, other: str) -> list[str]:
+def differing_members(one: str, other: str) -> list[str]:
     """Return the names of the members in which two events differ."""
-    first, second = _members(one), _members(other)
+    first, second = _decode_members(one), _decode_members(other)
     return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
 
 
-def names_in(text: str) -> list[str | None]:
+def read_identifiers(text: str) -> list[str | None]:
     """Return the event id, task id, key and handler in an event's JSON. Each is None if it is missing or invalid."""
-    found: dict[str, str | None] = dict.fromkeys(_NAMES)
+    found: dict[str, str | None] = dict.fromkeys(_IDENTIFIER_PARSERS)
     with suppress(msgspec.DecodeError):
-        for name, raw in _members(text).items():
+        for name, raw in _decode_members(text).items():
             with suppress(InvalidValue, msgspec.DecodeError):
-                if name in _NAMES:
-                    found[name] = _NAMES[name](msgspec.json.decode(raw), name)
+                if name in _IDENTIFIER_PARSERS:
+                    found[name] = _IDENTIFIER_PARSERS[name](msgspec.json.decode(raw), name)
     return list(found.values())
 
 
-def _members(text: str) -> dict[str, msgspec.Raw]:
+def _decode_members(text: str) -> dict[str, msgspec.Raw]:
     return msgspec.json.decode(text, type=dict[str, msgspec.Raw])

@@ -35,14 +35,14 @@ if TYPE_CHECKING:
 _REFUSAL: Final = "this is no result of an exactly_once task that the app now defines without that option"
 
 
-def handler_for(app: App) -> OnResult:
+def make_handler(app: App) -> OnResult:
     """Return the handler that submits the tasks. It refuses a result for which `is_ready` is false."""
 
     async def resubmit(tx: Transaction, event: Event) -> None:
         if not is_ready(app, event):
             raise NotAllowed(_REFUSAL)
         payload = exactly_once.payload_in(event)
-        if (task := _task_of(app, event)) is not None:
+        if (task := _find_task(app, event)) is not None:
             version = (exactly_once.versions_in(event) or "").partition(" ")[0]
             await _submit(tx, event, task, plain_payload(version, payload))
             return
@@ -73,10 +73,10 @@ def is_refusal(failure: HandlerFailed) -> bool:
     return failure.reason == _REFUSAL
 
 
-async def waiting(app: App, quarantine: Quarantine) -> list[str]:
+async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     """Return the open deliveries that are ready, oldest first. Raises NotCommitted. Safe to cancel."""
     ready = []
-    for entry in reversed(await quarantine.waiting(2 * MOST)):
+    for entry in reversed(await quarantine.list_open(2 * MOST)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             if (found := await quarantine.read(entry.delivery_id)) and is_ready(app, Event.parse(found[1].encode())):
                 ready.append(entry.delivery_id)
@@ -91,11 +91,11 @@ def is_ready(app: App, event: Event) -> bool:
         return conversion.calls_ordinary_task(
             app.celery, conversion.parse_and_decrypt_message(exactly_once.payload_in(event))
         )
-    task = _task_of(app, event)
+    task = _find_task(app, event)
     return task is not None and task.body is None
 
 
-def _task_of(app: App, event: Event) -> Task[Any, Any, Any] | None:
+def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
     versions = exactly_once.versions_in(event) or ""
     key_id = key_id_in(versions)
     for task in app.tasks:

@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store
     from receiver.quarantine.rows import Quarantine
 
-WITHIN_S: Final = 30.0
+RETRY_TIMEOUT_S: Final = 30.0
 
 
-async def retry(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Like `retry_in`, with a queue of its own."""
+async def retry_event(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
+    """Like `retry_in_queue`, with a queue of its own."""
     async with InboxQueue(store) as queue:
-        return await retry_in(queue, quarantine, delivery_id)
+        return await retry_in_queue(queue, quarantine, delivery_id)
 
 
-async def retry_in(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
+async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
     """Apply an event, also a discarded one. Return None if the quarantine does not have it.
 
     Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors
@@ -42,7 +42,7 @@ async def retry_in(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) 
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
-    applied = await queue.apply(event, deadline=lease_clock.now() + WITHIN_S, is_requested=True)
+    applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

@@ -14,8 +14,8 @@ from receiver.app import exactly_once
 from receiver.flows import repairs
 from receiver.inbox.outcome import Outcome
 from receiver.outbox.activity import note_write
-from receiver.quarantine.notice import named_insert, notice_of
-from receiver.quarantine.refusal import GIVEN_UP, cause_in, names_in, split_detail
+from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
+from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
 from receiver.records import quarantine, view_sql
 from receiver.records.access import LONG_AGO, Rows, if_migrated, keyset_pages
 from receiver.records.quarantine import MOST, State
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
-    from receiver.quarantine.refusal import Refusal
+    from receiver.quarantine.refusal import RefusedEvent
 
 CALL_S: Final = 5.0
 
@@ -42,11 +42,11 @@ class QuarantineFull(Exception):
         return f"the quarantine already has {MOST} events that wait for a person"
 
 
-class Entry(NamedTuple):
+class QuarantineEntry(NamedTuple):
     """A quarantine row without the event's text. The fields are in the order in which they are printed.
 
     The `recorded_` fields describe the stored event with which the refused one conflicts. `times_seen` is 0 while a
-    retry is requested. `message` is that of a `Refusal`: only a page that shows the task's arguments may show it.
+    retry is requested. `message` is that of a `RefusedEvent`: only a page that shows the task's arguments may show it.
     """
 
     delivery_id: str
@@ -73,12 +73,12 @@ class Entry(NamedTuple):
     @property
     def has_given_up(self) -> bool:
         """Whether the event is for a body that has failed for good by its own rules."""
-        return self.detail.endswith(GIVEN_UP)
+        return self.detail.endswith(GIVEN_UP_SUFFIX)
 
     @property
     def cause(self) -> str:
         """The cause of the last refusal, in the form that Orbit has for a delivery."""
-        return cause_in(self.reason, self.detail)
+        return delivery_cause(self.reason, self.detail)
 
 
 class Quarantine:
@@ -93,7 +93,7 @@ class Quarantine:
         self._rows = Rows(lane, self._scope, CALL_S)
         self._fetch = self._rows.fetch
 
-    async def keep(self, refused: Refusal, *, even_if_full: bool = False) -> None:
+    async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
@@ -122,24 +122,24 @@ class Quarantine:
 
         await self._lane.run(work, budget_s=CALL_S)
 
-    async def entries(self) -> list[Entry]:
+    async def list_entries(self) -> list[QuarantineEntry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
-        return [_entry_of(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MOST)]
+        return [_entry_from_row(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MOST)]
 
-    async def waiting(self, most: int) -> list[Entry]:
+    async def list_open(self, most: int) -> list[QuarantineEntry]:
         """Return the entries that wait for a person, the last seen first."""
-        return [_entry_of(row) for row in await self._fetch(quarantine.WAITING, most=most)]
+        return [_entry_from_row(row) for row in await self._fetch(quarantine.WAITING, most=most)]
 
-    async def about(self, an_id: str | None, key: str | None) -> list[Entry]:
+    async def search(self, an_id: str | None, key: str | None) -> list[QuarantineEntry]:
         """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored.
 
         Without the table, there are none.
         """
         member = f'"key":{msgspec.json.encode(key or "").decode()}'
         rows = await self._rows.fetch_if_migrated(quarantine.ABOUT, id=an_id or "", member=member, most=20)
-        return [_entry_of(row) for row in rows]
+        return [_entry_from_row(row) for row in rows]
 
-    async def discarded(self) -> set[str]:
+    async def discarded_event_ids(self) -> set[str]:
         """Return the ids of the events that a person has discarded. Without the table, there are none."""
         return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
 
@@ -148,42 +148,42 @@ class Quarantine:
         rows = await self._rows.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
         return {event_id for (event_id,) in rows}
 
-    async def discarded_before(self, before: datetime, most: int) -> AsyncIterator[list[Entry]]:
+    async def discarded_before(self, before: datetime, most: int) -> AsyncIterator[list[QuarantineEntry]]:
         """Yield the entries that were discarded before a time, the oldest first, in pages of `most`."""
         fetch = partial(self._fetch, quarantine.DISCARDED_BEFORE, before=before, most=most)
         async for rows in keyset_pages(fetch, at=LONG_AGO, after=""):
-            yield [_entry_of(row[1:]) for row in rows]
+            yield [_entry_from_row(row[1:]) for row in rows]
 
-    async def unstored(self, delivery_ids: Sequence[str]) -> list[Entry]:
+    async def find_unstored(self, delivery_ids: Sequence[str]) -> list[QuarantineEntry]:
         """Return the entries of these deliveries, unless their events are stored or the table is missing."""
         rows = await self._rows.fetch_if_migrated(quarantine.UNSTORED, ids=list(delivery_ids))
-        return [_entry_of(row) for row in rows]
+        return [_entry_from_row(row) for row in rows]
 
-    async def last_discarded(
+    async def list_discarded(
         self, after: tuple[datetime, str] | None, most: int, *, only_requested: bool
-    ) -> list[tuple[datetime, Entry]]:
+    ) -> list[tuple[datetime, QuarantineEntry]]:
         """Return the discarded entries that are not stored, backwards from a time and an id, each with its time."""
         at, delivery_id = after or (None, "")
         rows = await self._rows.fetch_if_migrated(
             quarantine.LAST_DISCARDED, at=at, after=delivery_id, most=most, only_requested=only_requested
         )
-        return [(row[0], _entry_of(row[1:])) for row in rows]
+        return [(row[0], _entry_from_row(row[1:])) for row in rows]
 
-    async def outlines(self, delivery_ids: Sequence[str]) -> dict[str, str]:
+    async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
         """Return the events of these deliveries. A large one comes without its value or its arguments."""
         rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=exactly_once.MARK)
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
-    async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
+    async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""
         rows = await self._fetch(quarantine.READ, delivery_id=delivery_id)
-        return (_entry_of(rows[0][:-1]), rows[0][-1]) if rows else None
+        return (_entry_from_row(rows[0][:-1]), rows[0][-1]) if rows else None
 
-    async def states(self, delivery_ids: Collection[str]) -> dict[str, State]:
+    async def read_states(self, delivery_ids: Collection[str]) -> dict[str, State]:
         """Return the states of those deliveries that have an entry."""
         return {one: State(state) for one, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))}
 
-    async def open_ids(self, *, budget_s: float = CALL_S) -> set[str]:
+    async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
         """Return the deliveries whose events wait for a person."""
         rows = await Rows(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
@@ -197,7 +197,7 @@ class Quarantine:
                 with suppress(InvalidJSON, InvalidValue):
                     await self.give_up(delivery_id, Event.parse(found[1].encode()))
         await self._change(quarantine.DISCARD, ids=list(delivery_ids))
-        for entry in map(_entry_of, await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids))):
+        for entry in map(_entry_from_row, await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids))):
             if entry.key and entry.task_id:
                 await self._end_member(entry.key, entry.task_id)
 
@@ -209,13 +209,13 @@ class Quarantine:
         await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
-        """Discard an event, and write its `notice_of` in the same transaction."""
-        notice = notice_of(event, end)
+        """Discard an event, and write its `failure_notice_row` in the same transaction."""
+        notice = failure_notice_row(event, end)
 
         async def work(tx: Transaction) -> None:
             await tx.execute(quarantine.DISCARD, {**self._scope, "ids": [delivery_id]})
             if notice is not None:
-                await tx.execute(named_insert(notice), notice)
+                await tx.execute(notice_insert_statement(notice), notice)
 
         await self._lane.run(work, budget_s=CALL_S)
         note_write()
@@ -225,7 +225,7 @@ class Quarantine:
         if delivery_ids:
             await self._change(quarantine.REQUEST, ids=list(delivery_ids))
 
-    async def requests(self) -> AsyncIterator[str]:
+    async def requested_retries(self) -> AsyncIterator[str]:
         """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
         async for page in self._rows.pages(quarantine.REQUESTS, MOST):
             for (delivery_id,) in page:
@@ -263,9 +263,9 @@ class Quarantine:
         await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
 
 
-def _entry_of(row: tuple[Any, ...]) -> Entry:
+def _entry_from_row(row: tuple[Any, ...]) -> QuarantineEntry:
     """Return the entry for a row of a statement that lists entries."""
-    *_, key, handler = names_in(row[-1].rstrip(",") + "}")
-    entry = Entry._make((*row[:-1], key, handler, None))
+    *_, key, handler = read_identifiers(row[-1].rstrip(",") + "}")
+    entry = QuarantineEntry._make((*row[:-1], key, handler, None))
     detail, message = split_detail(entry.detail)
     return entry._replace(state=State(entry.state), reason=Outcome(entry.reason), detail=detail, message=message)

@@ -17,9 +17,9 @@ from orbit.sdk.http.transport import CONNECTIONS
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
-from receiver.quarantine.refusal import KEPT, Refusal
+from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.records.quarantine import State
-from receiver.restore.deliveries import IDS, frozen
+from receiver.restore.deliveries import MAX_IDS_PER_REQUEST, fetch_events
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -40,20 +40,20 @@ async def retry_results(
     could only hurry all deliveries of a cause together, and never delivers a discarded or acknowledged one.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
-    states = await rows.states(delivery_ids)
-    discarded = _with(State.DISCARDED, states)
+    states = await rows.read_states(delivery_ids)
+    discarded = _entry_ids_in(State.DISCARDED, states)
     failed = [one for one in deliveries if _has_failed(one) and one.delivery_id not in discarded]
-    counting_down = {one.delivery_id for one in deliveries if _counts_down(one)} - discarded
+    counting_down = {one.delivery_id for one in deliveries if _is_counting_down(one)} - discarded
 
     expired = {one.delivery_id: one for one in failed if one.state is DeliveryState.EXPIRED}
     refused = await _change_each(lambda one: _grant_one_more(client, expired[one]), list(expired))
-    due = _in_state(DeliveryState.PENDING, failed) | (expired.keys() - refused)
+    due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - refused)
 
     await add_missing_rows(client, subscription_id, rows, [one for one in failed if one.delivery_id not in due])
-    states = await rows.states(delivery_ids)
+    states = await rows.read_states(delivery_ids)
     # A receiver would copy these discards from Orbit a moment later, and so withdraw the request.
-    await rows.discard(*(_in_state(DeliveryState.DISCARDED, failed) & _with(State.OPEN, states)))
-    stored = _with(State.STORED, states) | (_in_state(DeliveryState.ACKED, deliveries) - states.keys())
+    await rows.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & _entry_ids_in(State.OPEN, states)))
+    stored = _entry_ids_in(State.STORED, states) | (_delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys())
     requested = states.keys() - stored - due - counting_down
     await rows.request_retry(requested)
     return stored | due | requested
@@ -69,22 +69,25 @@ async def discard_results(
     Celery task, a worker does that.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
-    tried = [one for one in deliveries if _has_failed(one) or _counts_down(one)]
+    tried = [one for one in deliveries if _has_failed(one) or _is_counting_down(one)]
     await add_missing_rows(client, subscription_id, rows, tried)
     await rows.discard(*delivery_ids)
-    live = {one.delivery_id for one in tried} - _in_state(DeliveryState.DISCARDED, tried)
+    live = {one.delivery_id for one in tried} - _delivery_ids_in(DeliveryState.DISCARDED, tried)
     held = await discard_in_orbit(client, rows, sorted(live))
-    states = await rows.states(delivery_ids)
+    states = await rows.read_states(delivery_ids)
     invalid = {one.delivery_id for one in tried} - states.keys()  # these cannot get a row
-    return _with(State.DISCARDED, states) | invalid.difference(held)
+    return _entry_ids_in(State.DISCARDED, states) | invalid.difference(held)
 
 
 async def find_deliveries(
     client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
 ) -> list[DeliveryRecord]:
     """Return those of the deliveries that Orbit has."""
-    ask = partial(client.list_deliveries, subscription_id, limit=IDS)
-    pages = [await ask(ids=delivery_ids[start : start + IDS]) for start in range(0, len(delivery_ids), IDS)]
+    ask = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
+    pages = [
+        await ask(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])
+        for start in range(0, len(delivery_ids), MAX_IDS_PER_REQUEST)
+    ]
     return [one for page in pages for one in page.deliveries]
 
 
@@ -95,12 +98,12 @@ async def add_missing_rows(
 
     A discard needs the row too: in Orbit alone, it holds for one subscription, and is lost if Orbit is restored.
     """
-    known = await rows.states([one.delivery_id for one in deliveries])
+    known = await rows.read_states([one.delivery_id for one in deliveries])
     without = {one.event_id: one for one in deliveries if one.delivery_id not in known}
-    async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
+    async for event in fetch_events(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
         said = without[event.event_id].cause or "Orbit has no cause"
-        reason = next((one for one in KEPT if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
-        refused = Refusal.of(without[event.event_id].delivery_id, event, reason, Exception(said))
+        reason = next((one for one in QUARANTINED_OUTCOMES if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
+        refused = RefusedEvent.from_error(without[event.event_id].delivery_id, event, reason, Exception(said))
         await rows.keep(refused, even_if_full=True)
 
 
@@ -108,7 +111,7 @@ async def discard_in_orbit(client: OrbitClient, rows: Quarantine, delivery_ids: 
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that a receiver has now."""
     # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
     held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
-    stored = _with(State.STORED, await rows.states(held))  # these end with their acknowledgement
+    stored = _entry_ids_in(State.STORED, await rows.read_states(held))  # these end with their acknowledgement
     return sorted(set(held) - stored)
 
 
@@ -124,10 +127,10 @@ async def redeliver(
     causes = {one.cause for one in deliveries if one.cause and one.state is not DeliveryState.EXPIRED}
     # These come first, because they need no more than the credential of a receiver.
     waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
-    return waiting, await grant(client, expired, attempts)
+    return waiting, await grant_attempts(client, expired, attempts)
 
 
-async def grant(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
+async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
     """Give deliveries more attempts. Return their number, without those that are acknowledged or discarded."""
     refused = await _change_each(lambda one: client.grant(new_operation_key(), one, attempts), delivery_ids)
     return len(delivery_ids) - len(refused)
@@ -171,7 +174,7 @@ async def _change_each(
     return refused
 
 
-def _counts_down(delivery: DeliveryRecord) -> bool:
+def _is_counting_down(delivery: DeliveryRecord) -> bool:
     return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
 
 
@@ -179,12 +182,12 @@ def _has_failed(delivery: DeliveryRecord) -> bool:
     """Whether a delivery was sent and not acknowledged. A delivery has an epoch from its first lease on."""
     if delivery.state in {DeliveryState.EXPIRED, DeliveryState.DISCARDED}:
         return True
-    return bool(delivery.epoch) and delivery.state is not DeliveryState.ACKED and not _counts_down(delivery)
+    return bool(delivery.epoch) and delivery.state is not DeliveryState.ACKED and not _is_counting_down(delivery)
 
 
-def _in_state(state: DeliveryState, deliveries: Collection[DeliveryRecord]) -> set[str]:
+def _delivery_ids_in(state: DeliveryState, deliveries: Collection[DeliveryRecord]) -> set[str]:
     return {one.delivery_id for one in deliveries if one.state is state}
 
 
-def _with(state: State, states: dict[str, State]) -> set[str]:
+def _entry_ids_in(state: State, states: dict[str, State]) -> set[str]:
     return {delivery_id for delivery_id, found in states.items() if found is state}

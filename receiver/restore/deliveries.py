@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
     from orbit.sdk import DeliveryRecord, OrbitClient
 
-PAGE: Final = 200
+PAGE_SIZE: Final = 200
 """At most this many deliveries are read at a time."""
-IDS: Final = 100
+MAX_IDS_PER_REQUEST: Final = 100
 """Orbit takes at most this many ids in one request."""
 
 
-async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
+async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
     """Return the deliveries that were sent at least once, and are neither acknowledged nor discarded.
 
     Raises OrbitError. Safe to cancel.
@@ -40,22 +40,30 @@ async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[De
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
     """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
-    return await in_state(client, subscription_id, DeliveryState.DISCARDED, among)
+    return await filter_by_state(client, subscription_id, DeliveryState.DISCARDED, among)
 
 
-async def in_state(client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]) -> set[str]:
+async def filter_by_state(
+    client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]
+) -> set[str]:
     """Return those of the deliveries that are in this state. Raises OrbitError. Safe to cancel."""
-    ask, ids = partial(client.list_deliveries, subscription_id, state=state, limit=IDS), list(among)
+    ask, ids = partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST), list(among)
     try:
-        found = [one for at in range(0, len(ids), IDS) for one in (await ask(ids=ids[at : at + IDS])).deliveries]
+        found = [
+            one
+            for at in range(0, len(ids), MAX_IDS_PER_REQUEST)
+            for one in (await ask(ids=ids[at : at + MAX_IDS_PER_REQUEST])).deliveries
+        ]
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
             raise
-        found = await deliveries_in(client, subscription_id, state)
+        found = await list_deliveries_in_state(client, subscription_id, state)
     return {one.delivery_id for one in found}.intersection(among)
 
 
-async def deliveries_in(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
+async def list_deliveries_in_state(
+    client: OrbitClient, subscription_id: str, state: DeliveryState
+) -> list[DeliveryRecord]:
     """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
     return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
 
@@ -66,7 +74,7 @@ async def delivery_pages(
     """Yield all deliveries, or those in one state, oldest first. Raises OrbitError. Safe to cancel."""
     after: str | None = None
     while True:
-        page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE)
+        page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE_SIZE)
         yield page.deliveries
         if page.next is UNSET:
             return
@@ -77,16 +85,16 @@ async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: 
     """Return those of these events that Orbit still has for the subscription. Raises OrbitError. Safe to cancel."""
     found: set[str] = set()
     while event_ids:
-        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE]))).texts
+        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
         found.update(one for one, text in zip(event_ids, texts, strict=False) if text is not None)
         event_ids = event_ids[len(texts) :]
     return found
 
 
-async def frozen(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
+async def fetch_events(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
     """Read events from Orbit by id, skipping missing and invalid ones. Raises OrbitError. Safe to cancel."""
     while event_ids:
-        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE]))).texts
+        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
         event_ids = event_ids[len(texts) :]
         for text in filter(None, texts):
             try:

@@ -6,7 +6,7 @@ its end. If it is there, and not lower than this process has seen it, the restor
 wrote, and so will replace all of its rows or none.
 
 Nothing tells when a restore is over, so a person must, with a start or a replay. Until then the process waits, whatever
-happens to the row or the server. `receiver.restore.memory` decides both.
+happens to the row or the server. `receiver.restore.fence_state` decides both.
 
 With an embedded Orbit, nothing pauses. The process ends instead, and the node of the next one waits for the restore.
 """
@@ -28,7 +28,7 @@ from receiver.records import fence, state
 from receiver.records.access import if_migrated
 from receiver.records.fence import Reading
 from receiver.records.state import CALL_S
-from receiver.restore.memory import Memory
+from receiver.restore.fence_state import FenceState
 from receiver.setup.admission import Refusal
 
 if TYPE_CHECKING:
@@ -42,20 +42,24 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 AFTER_STORING_S: Final = 1.0
-UNFENCED: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
-CREATE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
+NO_FENCE_EFFECT: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
+NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
-_RESTORED: Final = "a backup is being restored; when that is over, run `receiver replay --missing`"
-_DROPPED: Final = (
+_RESTORING_REASON: Final = "a backup is being restored; when that is over, run `receiver replay --missing`"
+_TABLES_MISSING_REASON: Final = (
     "the receiver's tables are not all there; restore a backup, or else run `receiver init` or `receiver migrate`."
     " When that is over, run `receiver replay --missing`"
 )
-_DENIED: Final = "the account may no longer use 0_receiver_fence or the inbox; grant SELECT, INSERT and UPDATE again"
-_RESUMED: Final = "resumed"
+_ACCESS_DENIED_REASON: Final = (
+    "the account may no longer use 0_receiver_fence or the inbox; grant SELECT, INSERT and UPDATE again"
+)
+_RESUMED_NAME: Final = "resumed"
 """The name in `receiver_state` of the reading that the last start or replay has left."""
 
 _NO_SUCH_DATABASE: Final = 1049
-_SHUT_OUT: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})  # no grant, no account, no account for this host
+_ACCESS_DENIED_ERRORS: Final = frozenset(
+    {1044, 1045, 1130, TABLE_DENIED}
+)  # no grant, no account, no account for this host
 
 _log: Final = get_logger(__name__)
 
@@ -72,7 +76,7 @@ class Fence:
         self._halt = halt
         self._pauses = settings.handler is not None and halt is None
         # The end of a restore replaces this object, so a query that was sent before cannot begin the pause again.
-        self._memory: Memory | None = None
+        self._memory: FenceState | None = None
         self._stored = asyncio.Event()
         self._warned = False
 
@@ -88,14 +92,14 @@ class Fence:
             await transaction.execute(fence.RESUME, self._scope)
             now = await self._read(transaction)
             if await state.obstacle(transaction) is None:
-                await state.write(transaction, self._scope, _RESUMED, msgspec.json.encode(now).decode())
+                await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(now).decode())
             return now
 
         now = await if_migrated(lanes.run(work, budget_s=CALL_S))
-        self._memory = None if now is None else Memory(now)
+        self._memory = None if now is None else FenceState(now)
         if now is None and not self._warned:
             self._warned = True
-            _log.warning("no fence", effect=UNFENCED, todo=CREATE)
+            _log.warning("no fence", effect=NO_FENCE_EFFECT, todo=NO_FENCE_ADVICE)
 
     def guard(self, transaction: Transaction) -> None:
         """With `halt`, let any transaction begin by reading the fence, and halt if it is lower for whatever reason.
@@ -120,7 +124,7 @@ class Fence:
             with self._noting_errors(memory):
                 await self._look(transaction, memory)
             if memory.restoring:
-                raise Refusal(_RESTORED)
+                raise Refusal(_RESTORING_REASON)
 
     async def check_server(self, transaction: Transaction) -> None:
         """Raise Refusal if a new connection leads to a server that has come back without the receiver's tables.
@@ -148,9 +152,9 @@ class Fence:
             # Only now, because other transactions would find the fence lower than a time that is not committed.
             memory.note(before, now)
             if over and now is not None and self._memory is memory:
-                self._memory = Memory(now)
+                self._memory = FenceState(now)
         if self._pauses and self.went_back:
-            raise Refusal(_RESTORED)
+            raise Refusal(_RESTORING_REASON)
 
     def note_complete(self) -> None:
         """Learn that the loss check has found every acknowledged event."""
@@ -177,7 +181,7 @@ class Fence:
                 with suppress(DatabaseError):  # the next round of the loss check repeats this, and reports it
                     await self.advance(lanes)
 
-    async def _advance(self, memory: Memory, transaction: Transaction) -> tuple[Reading | None, bool]:
+    async def _advance(self, memory: FenceState, transaction: Transaction) -> tuple[Reading | None, bool]:
         """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore."""
         least = memory.seen.raised_at
         # A missing row is not inserted, because the dump would then fail to insert its own.
@@ -194,22 +198,24 @@ class Fence:
         return after, over and after is not None and not after.paused
 
     @contextmanager
-    def _noting_errors(self, memory: Memory) -> Iterator[None]:
+    def _noting_errors(self, memory: FenceState) -> Iterator[None]:
         """Remember what an error says about a restore. An error about a table becomes a Refusal, if this can pause."""
         try:
             yield
         except DatabaseError as error:
             memory.restoring |= error.errno in {NO_SUCH_TABLE, _NO_SUCH_DATABASE}
-            memory.shut_out |= error.errno in _SHUT_OUT
+            memory.access_denied |= error.errno in _ACCESS_DENIED_ERRORS
             if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
                 raise
             if self._pauses:
-                raise Refusal(_DROPPED if error.errno == NO_SUCH_TABLE else _DENIED) from None
+                raise Refusal(
+                    _TABLES_MISSING_REASON if error.errno == NO_SUCH_TABLE else _ACCESS_DENIED_REASON
+                ) from None
         finally:
             if memory.restoring and self._halt is not None:
                 self._halt()
 
-    async def _look(self, transaction: Transaction, memory: Memory) -> Reading | None:
+    async def _look(self, transaction: Transaction, memory: FenceState) -> Reading | None:
         before = memory.seen  # a time that is committed during the query may be above its answer
         memory.note(before, now := await self._read(transaction))
         return now
@@ -221,6 +227,6 @@ class Fence:
         if await state.obstacle(transaction) is not None:
             return None
         try:
-            return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED) or "", type=Reading)
+            return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED_NAME) or "", type=Reading)
         except msgspec.DecodeError:
             return None

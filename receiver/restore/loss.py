@@ -13,11 +13,11 @@ import msgspec
 from orbit.protocol.http.acknowledged import Checkpoint
 from receiver.records import event_sql, state
 from receiver.records.access import if_migrated
-from receiver.restore.deliveries import events_in_orbit, frozen
-from receiver.restore.excused import read_excuses
-from receiver.restore.gone import Gone
-from receiver.setup.binding import unless_older
-from receiver.setup.names import names_of
+from receiver.restore.deliveries import events_in_orbit, fetch_events
+from receiver.restore.exemptions import read_exemptions
+from receiver.restore.permanent_loss import PermanentLosses
+from receiver.setup.binding import none_if_unsupported
+from receiver.setup.names import read_names
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -35,7 +35,7 @@ class NodeTooOld(Exception):
     """The node cannot list what was acknowledged."""
 
 
-class _Checked(msgspec.Struct, frozen=True):
+class _Progress(msgspec.Struct, frozen=True):
     """The stored progress of the check.
 
     `newest` has the time and id of an inbox row of the last page that had any. If that row is gone, the inbox was
@@ -47,7 +47,7 @@ class _Checked(msgspec.Struct, frozen=True):
     newest: str = ""
 
 
-class _Moved(Exception):
+class _CheckpointMoved(Exception):
     """The checkpoint has changed meanwhile: another receiver was faster, or the database went back."""
 
 
@@ -62,14 +62,14 @@ class LossCheck:
         self._scope = scope
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
-        self.gone = Gone(client, lanes, scope, subscription_id)
+        self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
         self.went_back = False
         """Whether the last call of `missing` found that the stored checkpoint had moved back, as after a restore."""
         self.found_all = False
         """Whether the last call of `missing` has compared up to the last page, and has found nothing missing."""
         self._after = 0
 
-    async def missing(self, *, advance: bool = False) -> list[str]:
+    async def find_missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
 
         With `advance`, store the new checkpoint, and stop after the first page of recently acknowledged events. The
@@ -77,22 +77,22 @@ class LossCheck:
         and to repeat.
         """
         while True:
-            checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Checked()
+            checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Progress()
             self.went_back, self._after = checked.checkpoint.after < self._after, checked.checkpoint.after
             try:
                 return await self._since(checked, advance=advance)
-            except _Moved:
+            except _CheckpointMoved:
                 continue
 
-    async def unwanted(self, event_ids: list[str]) -> set[str]:
+    async def find_exempt(self, event_ids: list[str]) -> set[str]:
         """Return those of these events that are pruned, discarded, or stored under any name of the receiver."""
         if not event_ids:
             return set()
-        names = await names_of(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        excuses = await read_excuses(self._lanes, self._scope, names.others, event_ids)
+        names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
+        excuses = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
         found = excuses.stored | excuses.discarded
         rest = [one for one in event_ids if one not in found] if excuses.pruned_until else []
-        async for event in frozen(self._client, self._subscription_id, rest):
+        async for event in fetch_events(self._client, self._subscription_id, rest):
             if excuses.of(event.event_id, event.occurred_at):
                 found.add(event.event_id)
         if excuses.removed_until and (rest := [one for one in event_ids if one not in found]):
@@ -100,13 +100,13 @@ class LossCheck:
             found |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
         return found
 
-    async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:
+    async def _since(self, checked: _Progress, *, advance: bool) -> list[str]:
         place = checked.checkpoint
         while True:
             page = await self._page(place)
             save = advance and place == checked.checkpoint and page.checkpoint != place
             missing, checked = await self._compare(checked, page, save=save)
-            if unwanted := await self.unwanted(missing):
+            if unwanted := await self.find_exempt(missing):
                 page = msgspec.structs.replace(page, event_ids=[one for one in page.event_ids if one not in unwanted])
                 missing, checked = await self._compare(checked, page, save=save)
             if missing or page.next is msgspec.UNSET or (advance and page.recent):
@@ -115,21 +115,21 @@ class LossCheck:
             place = page.next
 
     async def _page(self, since: Checkpoint) -> AcknowledgedPage:
-        if page := await unless_older(self._client.list_acknowledged(self._subscription_id, since)):
+        if page := await none_if_unsupported(self._client.list_acknowledged(self._subscription_id, since)):
             return page
         await self._client.get_subscription(self._subscription_id)  # raises if this is what was not found
         raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
 
-    async def _compare(self, checked: _Checked, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Checked]:
-        async def work(tx: Transaction) -> tuple[list[str], _Checked]:
+    async def _compare(self, checked: _Progress, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Progress]:
+        async def work(tx: Transaction) -> tuple[list[str], _Progress]:
             missing, newest = await self._absent(tx, page.event_ids)
             if save and await self._load(tx, lock=True) != checked:
-                raise _Moved
+                raise _CheckpointMoved
             if missing:
                 return missing, checked
             if not save:
                 return [], checked
-            moved = _Checked(page.checkpoint, newest or checked.newest)
+            moved = _Progress(page.checkpoint, newest or checked.newest)
             await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
             self._after = moved.checkpoint.after
             return [], moved
@@ -138,17 +138,17 @@ class LossCheck:
             return [], checked
         return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
 
-    async def _load(self, tx: Transaction, *, lock: bool = False) -> _Checked:
+    async def _load(self, tx: Transaction, *, lock: bool = False) -> _Progress:
         try:
             checked = msgspec.json.decode(
-                await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Checked
+                await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Progress
             )
         except msgspec.DecodeError:
-            return _Checked()
+            return _Progress()
         if not checked.newest:
             return checked
         _, newest = await self._absent(tx, [checked.newest.rpartition(" ")[2]])
-        return checked if newest == checked.newest else _Checked()
+        return checked if newest == checked.newest else _Progress()
 
     async def _absent(self, tx: Transaction, event_ids: list[str]) -> tuple[list[str], str]:
         """Return the ids that are not in the inbox, and the time and id of the newest row that was seen."""

@@ -20,25 +20,25 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.records.outbox.rows import Entry, Outbox
 
-LATEST: Final = 20_000
+RECENT_ROWS: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
-LATEST_BRIEFLY: Final = 10_000
+RECENT_ROWS_IF_BRIEF: Final = 10_000
 SPOT_CHECKS: Final = 100
 """A page renews itself, so it looks at fewer rows, and asks Orbit for about so many of those without a result. A
 database that goes back loses an unbroken run of tasks, so only a short run in a long backlog can lie between two."""
-COMPARE_S: Final = 20.0
+COMPARE_TIMEOUT_S: Final = 20.0
 
 _TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver verify --platform"
 
 
-class MayNotAsk(Exception):
+class CannotReadTasks(Exception):
     """The credential may not read tasks."""
 
     def __init__(self) -> None:
         super().__init__("tasks of the outbox have no result yet, and asking whether Orbit has them needs tasks:read")
 
 
-class LatestLost(NamedTuple):
+class RecentLostTasks(NamedTuple):
     """The lost tasks among those that were submitted last.
 
     Rows that were submitted before `since` were not compared. `unfinished` is why not all the others were.
@@ -49,29 +49,29 @@ class LatestLost(NamedTuple):
     unfinished: str | None = None
 
 
-async def latest_lost(
+async def find_recent_lost_tasks(
     client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]], *, is_brief: bool = False
-) -> LatestLost:
+) -> RecentLostTasks:
     """Find lost tasks with bounded work. Raises OrbitError and NotCommitted. Safe to cancel."""
-    since = await outbox.start_of_latest(LATEST_BRIEFLY if is_brief else LATEST)
+    since = await outbox.start_of_latest(RECENT_ROWS_IF_BRIEF if is_brief else RECENT_ROWS)
     keys: list[str] = []
     unfinished = None
     try:
-        async with asyncio.timeout(COMPARE_S):
+        async with asyncio.timeout(COMPARE_TIMEOUT_S):
             if is_brief:
                 chosen = await outbox.some_unanswered(since, SPOT_CHECKS)
                 keys += (one.key for one in await _lost_among(client, chosen, removed_until))
             else:
-                async for page in lost_tasks(client, outbox, removed_until, since):
+                async for page in find_lost_tasks(client, outbox, removed_until, since):
                     keys += (one.key for one in page)
-    except MayNotAsk as error:
+    except CannotReadTasks as error:
         unfinished = str(error)
     except TimeoutError:
         unfinished = _TOO_SLOW
-    return LatestLost(await outbox.listed(keys) if keys else Listed(), since, unfinished)
+    return RecentLostTasks(await outbox.listed(keys) if keys else Listed(), since, unfinished)
 
 
-async def lost_tasks(
+async def find_lost_tasks(
     client: OrbitClient,
     outbox: Outbox,
     removed_until: Callable[[], Awaitable[str | None]],
@@ -90,7 +90,7 @@ async def _lost_among(
     client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
 ) -> list[Entry]:
     # The client joins these calls into a few requests.
-    known = await asyncio.gather(*(_in_orbit(client, one) for one in entries))
+    known = await asyncio.gather(*(_is_in_orbit(client, one) for one in entries))
     unknown = [one for one, has in zip(entries, known, strict=True) if not has]
     # Asked afterwards, because retention goes on meanwhile.
     if unknown and (until := await removed_until()):
@@ -99,25 +99,25 @@ async def _lost_among(
     return unknown
 
 
-async def removed_tasks(
+async def find_removed_tasks(
     client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
 ) -> list[Entry]:
-    """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `lost_tasks` does."""
+    """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `find_lost_tasks` does."""
     if not entries or not (until := await removed_until()):
         return []
     old = [one for one in entries if _may_be_removed(one, parse_time(until, "removed_until"))]
-    known = await asyncio.gather(*(_in_orbit(client, one) for one in old))
+    known = await asyncio.gather(*(_is_in_orbit(client, one) for one in old))
     return [one for one, has in zip(old, known, strict=True) if not has]
 
 
-async def _in_orbit(client: OrbitClient, entry: Entry) -> bool:
+async def _is_in_orbit(client: OrbitClient, entry: Entry) -> bool:
     try:
         await client.get_task(entry.task_id or "")
     except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back
         return False
     except HTTPError as error:
         if error.code == ErrorCode.PERMISSION_DENIED:
-            raise MayNotAsk from error
+            raise CannotReadTasks from error
         if error.code != ErrorCode.NOT_FOUND:
             raise
         return False

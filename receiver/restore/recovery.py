@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
 from receiver.records.state import CALL_S
-from receiver.restore.replay import Selection, replaying
+from receiver.restore.replay import ReplaySelection, open_replay
 from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import check_binding
 
@@ -71,8 +71,8 @@ class Recovery:
                 _log.warning("replay waits for a restore", todo=todo)
                 return
             await self.fence.resume(self.lanes)
-        async with replaying(self.client, self.settings, self.admission) as replay:
-            await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
+        async with open_replay(self.client, self.settings, self.admission) as replay:
+            await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
 
     @contextmanager
     def _pausing_on_refusal(self) -> Iterator[None]:

@@ -37,13 +37,13 @@ from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
 from receiver.inbox.store import Store
-from receiver.quarantine.refusal import Refusal
+from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records.state import usable
-from receiver.restore.deliveries import in_state
-from receiver.restore.derived import compare_derived
-from receiver.restore.excused import read_excuses
-from receiver.setup.binding import unless_older
+from receiver.restore.deliveries import filter_by_state
+from receiver.restore.derived_tasks import compare_derived_tasks
+from receiver.restore.exemptions import read_exemptions
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
@@ -57,14 +57,14 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
     from receiver.setup.admission import Admission
 
-FIRST_READ: Final = 64
-PATIENCE_S: Final = 30.0
+FIRST_READ_SIZE: Final = 64
+RETRY_FOR_S: Final = 30.0
 """How long a request to Orbit, or the storing of an event, is retried."""
 
 _log: Final = get_logger(__name__)
 
 
-class Selection(NamedTuple):
+class ReplaySelection(NamedTuple):
     """Which events are wanted. By default, all that were acknowledged."""
 
     source: ReplaySource = ReplaySource.ACKNOWLEDGED
@@ -73,7 +73,7 @@ class Selection(NamedTuple):
 
 
 @dataclass(slots=True)
-class Replayed:
+class ReplayCounts:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
     Orbit's retention has removed tasks that finished up to `removed_until`. Of the tasks that the handler has derived
@@ -136,7 +136,7 @@ class ReplayHandler(Handler):
 
 
 @asynccontextmanager
-async def replaying(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
+async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
     """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
     pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
@@ -173,16 +173,16 @@ class Replay:
         self._subscription_id = settings.subscription_id
         self._queue = queue
         self._aside = aside
-        self._excuses = partial(read_excuses, aside, settings.scope, earlier_names)
+        self._excuses = partial(read_exemptions, aside, settings.scope, earlier_names)
         self._quarantine = Quarantine(aside, **settings.scope)
-        self._read_size = FIRST_READ
-        self.counts = Replayed()
+        self._read_size = FIRST_READ_SIZE
+        self.counts = ReplayCounts()
 
-    async def page(self, selection: Selection, after: str | None = None) -> ReplayPage:
+    async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         """Ask Orbit for a page of ids."""
         ask = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
         try:
-            page = await patiently(ask, PATIENCE_S)
+            page = await patiently(ask, RETRY_FOR_S)
         except HTTPError as error:
             if error.code != ErrorCode.NOT_FOUND:
                 raise
@@ -194,7 +194,7 @@ class Replay:
 
     async def run(
         self,
-        selection: Selection,
+        selection: ReplaySelection,
         first: ReplayPage,
         *,
         dry_run: bool,
@@ -236,13 +236,13 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
-            held, changed = await compare_derived(self._client, self._aside)
+            held, changed = await compare_derived_tasks(self._client, self._aside)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
             if held:
                 _log.error("replayed tasks wait for a person", count=held, command="receiver status")
 
-    async def note_earlier(self, selection: Selection) -> bool:
+    async def note_earlier(self, selection: ReplaySelection) -> bool:
         """Tell Orbit which events from before the subscription are stored, so that a restore cannot hide their loss.
 
         Call this after the replay, because Orbit then lists these events as the subscription's own, and no longer as
@@ -255,7 +255,7 @@ class Replay:
             event_ids = [one.event_id for one in page.entries if one.event_id in stored]
             for start in range(0, len(event_ids), READ_MAX):
                 note = partial(self._client.note_replayed, self._subscription_id, event_ids[start : start + READ_MAX])
-                if await unless_older(patiently(note, PATIENCE_S)) is None:
+                if await none_if_unsupported(patiently(note, RETRY_FOR_S)) is None:
                     return False
             if page.next is UNSET:
                 return True
@@ -275,7 +275,7 @@ class Replay:
 
     async def _texts(self, entries: list[ReplayEntry]) -> list[str | None]:
         ids = [one.event_id for one in entries[: self._read_size]]
-        answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), PATIENCE_S)
+        answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
         # Orbit measures every event that it is asked for, so ask for not many more than fit.
         fitted = len(answer.texts)
         self._read_size = min(READ_MAX, 2 * fitted if fitted < len(ids) else max(self._read_size, 2 * fitted))
@@ -292,9 +292,9 @@ class Replay:
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, text, Outcome.INVALID, error)
         if self._handler is None:
-            sets = [[one for one in wave if one is not None] for wave in zip_longest(*_chains(events))]
+            sets = [[one for one in wave if one is not None] for wave in zip_longest(*_group_by_original_task(events))]
         else:
-            sets = [_by_version(events)]
+            sets = [_order_versions(events)]
             acknowledged = await self._acknowledged([entry for entry, _ in events], source)
             self._handler.expect([event for _, event in sets[0]], acknowledged)
         for one_set in sets:
@@ -307,12 +307,12 @@ class Replay:
         if source is ReplaySource.ACKNOWLEDGED:
             return {one.event_id for one in entries}
         events = {one.delivery_id: one.event_id for one in entries if one.delivery_id is not UNSET}
-        ask = partial(in_state, self._client, self._subscription_id, DeliveryState.ACKED, events)
-        return {events[one] for one in await patiently(ask, PATIENCE_S)}
+        ask = partial(filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, events)
+        return {events[one] for one in await patiently(ask, RETRY_FOR_S)}
 
     async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
         """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
-        deadline = lease_clock.now() + PATIENCE_S
+        deadline = lease_clock.now() + RETRY_FOR_S
         left: list[int] = []
         entries = [Entry(event=event, position=place, deadline=deadline) for place, (_, event) in enumerate(events)]
         async with aclosing(self._queue.put(entries)) as decisions:
@@ -333,7 +333,9 @@ class Replay:
         return [events[place] for place in sorted(left)]
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
-        refused = Refusal.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)
+        refused = RefusedEvent.from_error(
+            entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
+        )
         self.counts.refused += 1
         kept = True
         try:
@@ -350,7 +352,7 @@ class Replay:
         )
 
 
-def _by_version(events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+def _order_versions(events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
     """Keep the order of the list, but let the events of one task take their places in the order of their versions.
 
     An event from before the subscription can have a later delivery than the next one of its task.
@@ -361,7 +363,7 @@ def _by_version(events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEnt
     return [of_task[event.task_id].popleft() for _, event in events]
 
 
-def _chains(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[ReplayEntry, Event]]]:
+def _group_by_original_task(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[ReplayEntry, Event]]]:
     """Group what must be stored in order: the events of one task and of its manual retries."""
     roots: dict[str, str] = {}
     chains: dict[str, list[tuple[ReplayEntry, Event]]] = {}

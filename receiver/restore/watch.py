@@ -24,7 +24,7 @@ EMBEDDED_EVERY_S: Final = 60.0
 """An embedded Orbit goes back together with the inbox, and its node notices that. So a restore leaves no gap."""
 START_S: Final = 3.0
 """How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
-RETRY_MOST_S: Final = 600.0
+MAX_RETRY_DELAY_S: Final = 600.0
 
 _log: Final = get_logger(__name__)
 
@@ -33,7 +33,7 @@ class LossWatch:
     """Repeats the loss check, and calls `repair`, if there is one, to replay the missing events.
 
     `before` runs at the start of each round, and can end the round with an exception. At least `missing` acknowledged
-    events that Orbit still has are not stored; it is None before the first check. At least `gone` events are lost for
+    events that Orbit still has are not stored; it is None before the first check. At least `lost_for_good` events are lost for
     good, because Orbit has removed them. `on_complete` is called whenever a check has found every event.
     `on_loss` runs when some are missing, and can end the round too.
     """
@@ -63,7 +63,7 @@ class LossWatch:
         self._repairs = 0
         self._retry_at = 0.0
         self.missing: int | None = None
-        self.gone = 0
+        self.lost_for_good = 0
 
     async def start(self) -> None:
         """Check now, and again and again until `close`. Wait for a repair, until it calls the function that it gets."""
@@ -107,22 +107,22 @@ class LossWatch:
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             await self._repair(self._may_start.set)
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
-            self._retry_at = clock() + backoff(self._repairs, EVERY_S, RETRY_MOST_S)
+            self._retry_at = clock() + backoff(self._repairs, EVERY_S, MAX_RETRY_DELAY_S)
             self._repairs += 1
             await self._compare()
 
     async def _compare(self) -> None:
-        missing = await self._check.missing(advance=True)
+        missing = await self._check.find_missing(advance=True)
         if self._check.found_all:
             self._on_complete()
         elif missing and self._on_loss is not None:
             await self._on_loss()  # before the loss is recorded, because a dump would fail to insert the same row
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
-        if missing or self.missing != 0 or self.gone or self._check.went_back:
-            gone = len(await self._check.gone.note(missing))
-            if gone and not self.gone:
+        if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
+            gone = len(await self._check.permanent_losses.record(missing))
+            if gone and not self.lost_for_good:
                 _log.error("events lost for good", at_least=gone, command="receiver status")
-            self.gone = gone
+            self.lost_for_good = gone
         if missing and not self.missing:
             _log.error(
                 "events missing",

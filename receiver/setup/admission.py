@@ -18,7 +18,7 @@ from receiver.inbox.outcome import InvalidEvent
 from receiver.records import state
 from receiver.records.state import OWNER
 from receiver.setup import names
-from receiver.setup.binding import HANDLER, identify
+from receiver.setup.binding import HANDLER_NOTE, identify_database
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     Check: TypeAlias = Callable[[Transaction], Awaitable[None]]
 
-_PRUNED: Final = (
+_PRUNED_REASON: Final = (
     "is no newer than the events that `receiver prune --tasks` has removed, so your handler has probably had it;"
     " discard it, or store it with `receiver quarantine retry`"
 )
@@ -72,7 +72,7 @@ class Admission:
         """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
         self._binding = binding
         self._has_state = await state.usable(lane) is None
-        self.earlier_names = (await names.names_of(lane, self._settings.scope, subscription)).others
+        self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
 
     async def admit_connection(self, transaction: Transaction) -> None:
         """Raise Refusal if the DSN now leads to another database. A lane can reconnect without a noticeable outage.
@@ -81,7 +81,7 @@ class Admission:
         """
         ours, has_id = True, False
         if self._binding is not None:
-            database = await identify(transaction, self._settings)
+            database = await identify_database(transaction, self._settings)
             ours, has_id = database.matches(self._binding), database.database_id is not None
         # A database without an id may yet become ours, on a server that has come back empty.
         if self._check_server is not None and (ours or not has_id):
@@ -109,7 +109,7 @@ class Admission:
             return {}
         # Only a restored Orbit delivers an event that old, and the pruned inbox cannot recognise it as a duplicate.
         old = {one.event_id for one in events if one.occurred_at <= pruned_until}
-        return {event_id: InvalidEvent(_PRUNED) for event_id in old - self._requested}
+        return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in old - self._requested}
 
     async def check_notes(self, transaction: Transaction) -> datetime | None:
         """Raise Refusal if the subscription was bound to another name, or only another instance has a handler.
@@ -117,18 +117,18 @@ class Admission:
         Return the time up to which `receiver prune --tasks` has removed events, or None.
         """
         settings, name = self._settings, self._settings.consumer_name
-        of_names = names.PREFIX + settings.subscription_id
+        of_names = names.NOTE_PREFIX + settings.subscription_id
         asked = {
             "owners": [name, OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],
-            "names": [HANDLER, state.TASKS_PRUNED_UNTIL, of_names],
+            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, of_names],
         }
         rows = await transaction.fetch(state.OF_OWNERS, asked) if self._has_state else []
         notes = {(owner, note): value for owner, note, value in rows}
-        if settings.handler is None and notes.get((name, HANDLER)) == "true":
+        if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
         if text := notes.get((OWNER, of_names)):
-            now = msgspec.json.decode(text, type=names.Names)
+            now = msgspec.json.decode(text, type=names.ReceiverNames)
             if now.current != name or not set(now.others) <= set(self.earlier_names):
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")
         pruned = (parse_time(value, note) for _, note, value in rows if note == state.TASKS_PRUNED_UNTIL)

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
     from orbit.mysql.checks.server import Problem
 
-_CREDENTIALS: Final = {
+_CREDENTIAL_ADVICE: Final = {
     ErrorCode.UNAUTHENTICATED: "ask the operator of Orbit for a new credential, and put it in place of the old one;"
     " see docs/credentials.md",
     ErrorCode.PERMISSION_DENIED: "ask the operator of Orbit for a credential for this queue with the permissions"
     " events:read and events:consume; see docs/credentials.md",
 }
 
-TOO_MUCH: Final = ("DELETE", "DROP", "ALTER", "CREATE", "INDEX", "REFERENCES", "TRIGGER")
+UNNEEDED_PRIVILEGES: Final = ("DELETE", "DROP", "ALTER", "CREATE", "INDEX", "REFERENCES", "TRIGGER")
 """Privileges that a running receiver does not need, and that can damage its tables."""
 
 _GRANT: Final = re.compile(
@@ -40,8 +40,8 @@ def for_subscription(error: Exception) -> str:
     """Return what to do if the subscription cannot be read, or is not suitable."""
     if advice.embedded and isinstance(error, HTTPError | TransportError):
         return "unset ORBIT_SUBSCRIPTION_ID if it is set; otherwise check the database, and the node's log on stderr"
-    if isinstance(error, HTTPError) and error.code in _CREDENTIALS:
-        return _CREDENTIALS[ErrorCode(error.code)]
+    if isinstance(error, HTTPError) and error.code in _CREDENTIAL_ADVICE:
+        return _CREDENTIAL_ADVICE[ErrorCode(error.code)]
     if isinstance(error, TransportError):
         return "check that Orbit runs, ORBIT_URL, and the proxies in front of Orbit"
     if isinstance(error, HTTPError) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -49,20 +49,20 @@ def for_subscription(error: Exception) -> str:
     return "correct what the message names; `receiver init --subscribe` prints the right subscription"
 
 
-def too_much(grants: Iterable[str], database: str) -> list[str]:
+def excess_privileges(grants: Iterable[str], database: str) -> list[str]:
     """Return the privileges of TOO_MUCH that these lines of SHOW GRANTS give for the receiver's tables."""
     found: set[str] = set()
     for line in grants:
         grant = _GRANT.match(line)
-        if grant is None or not _covers(grant["database"], database):
+        if grant is None or not _matches_database(grant["database"], database):
             continue
         if grant["table"] == "*" or grant["table"].strip("`") in metadata.tables:
             given = {one.strip() for one in grant["privileges"].split(",")}
-            found |= set(TOO_MUCH) if "ALL PRIVILEGES" in given else given & {*TOO_MUCH}
-    return [one for one in TOO_MUCH if one in found]
+            found |= set(UNNEEDED_PRIVILEGES) if "ALL PRIVILEGES" in given else given & {*UNNEEDED_PRIVILEGES}
+    return [one for one in UNNEEDED_PRIVILEGES if one in found]
 
 
-def _covers(granted: str, database: str) -> bool:
+def _matches_database(granted: str, database: str) -> bool:
     """Return whether the name in a grant, which can have the wildcards of LIKE, matches the database."""
     if granted == "*":
         return True

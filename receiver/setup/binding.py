@@ -23,7 +23,7 @@ from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.records import state
 from receiver.records.access import again, if_migrated
 from receiver.setup import names
-from receiver.setup.startup import MIGRATE
+from receiver.setup.startup import MIGRATE_ADVICE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -34,14 +34,16 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient, Subscription
     from receiver.settings import ConsumeSettings, Settings
 
-HANDLER: Final = "handler"
-REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
-NAME_HANDLER: Final = (
+HANDLER_NOTE: Final = "handler"
+REBIND_ADVICE: Final = (
+    "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
+)
+SET_HANDLER_ADVICE: Final = (
     "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. With Django, use"
     " manage.py, or set DJANGO_SETTINGS_MODULE. Only if you have removed the handler for good, run: receiver bind"
 )
-OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
-UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
+NODE_CANNOT_BIND: Final = "this version of Orbit cannot bind subscriptions"
+NO_BINDING_EFFECT: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
 # With the port, because servers that were copied from one data directory share their UUID.
 _LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
@@ -63,7 +65,7 @@ class BindingRefused(Exception):
         self.todo = todo
 
 
-class Database(NamedTuple):
+class DatabaseIdentity(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
     `location` is a hash of the server's UUID, its port and the database's name. `unusable` is the reason why
@@ -81,46 +83,52 @@ class Database(NamedTuple):
         return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
 
 
-def refusal(bound: Binding | None, database: Database, *, name: str, handler: bool) -> BindingRefused | None:
+def find_mismatch(
+    bound: Binding | None, database: DatabaseIdentity, *, name: str, handler: bool
+) -> BindingRefused | None:
     """Return why this receiver must not store the subscription's events, or None. No I/O."""
     if bound is not None and bound.name != name:
         reason = f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
-        return BindingRefused(reason, REBIND)
+        return BindingRefused(reason, REBIND_ADVICE)
     if bound is not None and not database.matches(bound):
         unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
         reason = f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
-        return BindingRefused(reason, REBIND)
+        return BindingRefused(reason, REBIND_ADVICE)
     if not handler and (database.handler or (bound is not None and bound.handler)):
         reason = (
             f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, so your rows would not be written"
         )
-        return BindingRefused(reason, NAME_HANDLER)
+        return BindingRefused(reason, SET_HANDLER_ADVICE)
     return None
 
 
-async def identify(transaction: Transaction, settings: Settings) -> Database:
+async def identify_database(transaction: Transaction, settings: Settings) -> DatabaseIdentity:
     """Read the database's location, its id, and whether its receiver uses a handler."""
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.obstacle(transaction):
-        return Database(location, unusable=unusable)
+        return DatabaseIdentity(location, unusable=unusable)
     database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
-    handler = await state.read(transaction, settings.scope, HANDLER) == "true"
-    return Database(location, database_id, handler, embedded=await state.embedded_queue(transaction) is not None)
+    handler = await state.read(transaction, settings.scope, HANDLER_NOTE) == "true"
+    return DatabaseIdentity(
+        location, database_id, handler, embedded=await state.embedded_queue(transaction) is not None
+    )
 
 
-async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:
-    """Call `identify` in a transaction of its own. Raises NotCommitted."""
-    return await lane.read(lambda tx: identify(tx, settings), budget_s=state.CALL_S)
+async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> DatabaseIdentity:
+    """Call `identify_database` in a transaction of its own. Raises NotCommitted."""
+    return await lane.read(lambda tx: identify_database(tx, settings), budget_s=state.CALL_S)
 
 
-async def check_binding(client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings) -> Database:
+async def check_binding(
+    client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings
+) -> DatabaseIdentity:
     """Raise BindingRefused unless these settings may store the subscription's events. Changes nothing.
 
     Without `client`, only the database is asked. Also raises OrbitError and NotCommitted.
     """
-    bound = None if client is None else _binding(await client.get_subscription(settings.subscription_id))
-    database = await read_database(lane, settings)
-    _require(bound, database, settings)
+    bound = None if client is None else _binding_of(await client.get_subscription(settings.subscription_id))
+    database = await read_database_identity(lane, settings)
+    _require_match(bound, database, settings)
     await _require_own_name(lane, settings)
     return database
 
@@ -133,24 +141,26 @@ async def bind(
     Return the binding that the database must match from now on. Return None if the subscription is not bound and the
     database cannot store an id.
     """
-    bound, database = _binding(subscription), await read_database(lane, settings)
-    _require(bound, database, settings)
+    bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
+    _require_match(bound, database, settings)
     if database.unusable is not None:
-        _log.warning("no binding", reason=database.unusable, effect=UNNOTICED, todo=f"{MIGRATE}, and restart")
+        _log.warning(
+            "no binding", reason=database.unusable, effect=NO_BINDING_EFFECT, todo=f"{MIGRATE_ADVICE}, and restart"
+        )
         return bound
     await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
     if database_id is None or handler != database.handler:
         proposed = new_id() if bound is None else bound.database_id
         # Never False here: an instance with a handler can be starting at the same moment.
-        database_id = await _remember(lane, settings, proposed, handler=handler or None)
-    request = _request(settings, database_id, database.location)
+        database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
+    request = _bind_request(settings, database_id, database.location)
     if request.binding() != bound:
-        bound = _binding(await unless_older(client.bind_subscription(settings.subscription_id, request)))
-        _require(bound, database._replace(database_id=database_id), settings)
+        bound = _binding_of(await none_if_unsupported(client.bind_subscription(settings.subscription_id, request)))
+        _require_match(bound, database._replace(database_id=database_id), settings)
         if bound is None:
-            _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
-    await _remember_names(lane, settings, subscription)
+            _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
+    await _store_names(lane, settings, subscription)
     return request.binding()
 
 
@@ -158,23 +168,23 @@ async def rebind(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
 ) -> Subscription | None:
     """Replace the subscription's binding with these settings. With an older Orbit, change only the database."""
-    database = await read_database(lane, settings)
+    database = await read_database_identity(lane, settings)
     if database.unusable is not None:
-        raise BindingRefused(database.unusable, MIGRATE)
+        raise BindingRefused(database.unusable, MIGRATE_ADVICE)
     await _require_own_name(lane, settings)
-    database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
-    request = _request(settings, database_id, database.location)
-    after = await unless_older(client.rebind_subscription(settings.subscription_id, request))
+    database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
+    request = _bind_request(settings, database_id, database.location)
+    after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
     # This follows Orbit's answer, so that a credential that may not rebind cannot make the database forget its handler.
-    await _remember(lane, settings, database_id, handler=request.handler)
-    left = _binding(before)
+    await _store_identity(lane, settings, database_id, handler=request.handler)
+    left = _binding_of(before)
     # A node of 0.2.0 does not remember the name.
     also = [left.name] if left and left.handler and left.name != settings.consumer_name else []
-    await _remember_names(lane, settings, after or before, also)
+    await _store_names(lane, settings, after or before, also)
     return after
 
 
-async def _remember_names(
+async def _store_names(
     lane: Lane, settings: ConsumeSettings, subscription: Subscription, also: Sequence[str] = ()
 ) -> None:
     """Store the receiver's earlier names, and move their quarantined events to the current name.
@@ -182,9 +192,9 @@ async def _remember_names(
     Instances that still run under an earlier name then pause.
     """
     queue_id = settings.scope["queue_id"]
-    known = await names.names_of(lane, settings.scope, subscription, also)
-    if known.earlier and known != (await names.recorded(lane, queue_id)).get(settings.subscription_id):
-        work = partial(names.record, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
+    known = await names.read_names(lane, settings.scope, subscription, also)
+    if known.earlier and known != (await names.read_recorded_names(lane, queue_id)).get(settings.subscription_id):
+        work = partial(names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
         await _commit(lane, work)
     if known.others:
         await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=known)))
@@ -195,7 +205,7 @@ async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
 
 
 async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:
-    for subscription_id, other in (await names.recorded(lane, settings.scope["queue_id"])).items():
+    for subscription_id, other in (await names.read_recorded_names(lane, settings.scope["queue_id"])).items():
         if subscription_id != settings.subscription_id and settings.consumer_name in other.others:
             raise BindingRefused(
                 f"{settings.consumer_name} is an earlier name of the receiver {other.current}, which would skip the"
@@ -204,13 +214,13 @@ async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) ->
             )
 
 
-async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
+async def _store_identity(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
     """Store `proposed_id` unless the database has an id, and `handler` unless it is None. Return the database's id."""
 
     async def work(transaction: Transaction) -> str:
         stored = await state.setdefault(transaction, settings.scope, state.DATABASE_ID, proposed_id)
         if handler is not None:
-            await state.write(transaction, settings.scope, HANDLER, "true" if handler else "false")
+            await state.write(transaction, settings.scope, HANDLER_NOTE, "true" if handler else "false")
         return stored
 
     while True:
@@ -224,7 +234,7 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
             _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 
 
-async def unless_older(call: Awaitable[T]) -> T | None:
+async def none_if_unsupported(call: Awaitable[T]) -> T | None:
     """Return Orbit's answer, or None if the node is too old to have the route (HTTP 404 or 405).
 
     If the call is about a subscription, the caller must also read that subscription. Subscriptions are never deleted,
@@ -238,21 +248,21 @@ async def unless_older(call: Awaitable[T]) -> T | None:
         return None
 
 
-def _require(bound: Binding | None, database: Database, settings: ConsumeSettings) -> None:
+def _require_match(bound: Binding | None, database: DatabaseIdentity, settings: ConsumeSettings) -> None:
     if database.embedded and not settings.embedded:
         raise BindingRefused(
             "the database has an embedded Orbit, but ORBIT_URL names another one, and two cannot share an outbox",
             "unset ORBIT_URL and its credentials; to leave the embedded one instead, run: receiver init --separate",
         )
-    if refused := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
+    if refused := find_mismatch(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
         raise refused
 
 
-def _request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:
+def _bind_request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:
     return BindSubscription(
         name=settings.consumer_name, database_id=database_id, location=location, handler=settings.handler is not None
     )
 
 
-def _binding(subscription: Subscription | None) -> Binding | None:
+def _binding_of(subscription: Subscription | None) -> Binding | None:
     return None if subscription is None or subscription.binding is UNSET else subscription.binding

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from receiver.settings import ConsumeSettings
 
-USUAL: Final = 11
+USUAL_CONNECTIONS: Final = 11
 """The most connections of a receiver that has no limit, no page and no replay."""
 
 _LIMIT: Final = sql("SELECT @@max_user_connections")
@@ -29,14 +29,14 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
         limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_S))[0][0] or 0)
-    own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL
+    own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
     own += settings.node_connections
     chosen = settings.max_connections
     fewest = MIN_CONNECTIONS * (2 if settings.embedded else 1)
     if chosen is not None and chosen < fewest:
         effect = f"the receiver and its embedded node need {MIN_CONNECTIONS} each, so they have up to {fewest}"
         _log.warning("RECEIVER_MAX_CONNECTIONS is too low", chosen=chosen, effect=effect)
-    if todo := advice(limit, own, settings.slots, fewest=fewest, chosen=chosen is not None):
+    if todo := advice_for_limit(limit, own, settings.slots, fewest=fewest, chosen=chosen is not None):
         _log.warning(
             "this process can use up the connections of its account",
             max_user_connections=limit,
@@ -47,7 +47,7 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
         )
 
 
-def advice(limit: int, own: int, slots: int, *, fewest: int, chosen: bool) -> str | None:
+def advice_for_limit(limit: int, own: int, slots: int, *, fewest: int, chosen: bool) -> str | None:
     """Return what to do if `own` connections and one for each slot are too many for the account, or None. No I/O.
 
     A deploy runs the old and the new process side by side, so two must fit. Whoever has `chosen` the number knows what

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 # information_schema only lists tables for which the account has a privilege. CREATE on the database covers all of them.
-_PRESENT: Final = sql("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")
+_TABLE_NAMES: Final = sql("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")
 _FOREIGN_KEYS: Final = sql(
     "SELECT COUNT(*) FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE()"
     " AND (TABLE_NAME IN ($names) OR REFERENCED_TABLE_NAME IN ($names))"
@@ -39,25 +39,25 @@ async def init(dsn: DSN) -> int:
     separately. So after a cancellation, check the tables before you run this again.
     """
     async with Lane(dsn, name="receiver-init") as lane:
-        await _check_present(lane)
+        await _refuse_existing_tables(lane)
         try:
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
                 await define(lane, statement, budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno == TABLE_EXISTS:
                 # The table did not exist a moment ago, so another `init` is running.
-                await _check_present(lane)
+                await _refuse_existing_tables(lane)
             raise
         ((count,),) = await Rows(lane, {}, CALL_S).fetch(_FOREIGN_KEYS, names=list(metadata.tables))
         return int(count)
 
 
-async def _check_present(lane: Lane) -> None:
+async def _refuse_existing_tables(lane: Lane) -> None:
     """Raise InstallRefused if the database has one of the receiver's tables, or the platform's tables.
 
     Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them.
     """
-    present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT)}
+    present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
         refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise refused(f"the table {existing[0]} already exists; run init only once for a database")

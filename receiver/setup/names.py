@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import Subscription
 
-PREFIX: Final = "names:"
-_SUBSCRIPTIONS_MOST: Final = 1000
+NOTE_PREFIX: Final = "names:"
+_MAX_SUBSCRIPTIONS: Final = 1000
 
 
-class Names(msgspec.Struct, frozen=True):
+class ReceiverNames(msgspec.Struct, frozen=True):
     """The current and earlier names of one subscription's receiver. `earlier` can include the current name."""
 
     current: str
@@ -36,35 +36,35 @@ class Names(msgspec.Struct, frozen=True):
         return tuple(name for name in self.earlier if name != self.current)
 
 
-async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
+async def read_recorded_names(lane: Lane | LanePool, queue_id: str) -> dict[str, ReceiverNames]:
     """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
     notes = await state.with_prefix(
-        lane, {"consumer_name": state.OWNER, "queue_id": queue_id}, PREFIX, _SUBSCRIPTIONS_MOST
+        lane, {"consumer_name": state.OWNER, "queue_id": queue_id}, NOTE_PREFIX, _MAX_SUBSCRIPTIONS
     )
-    return {note.name.removeprefix(PREFIX): msgspec.json.decode(note.value, type=Names) for note in notes}
+    return {note.name.removeprefix(NOTE_PREFIX): msgspec.json.decode(note.value, type=ReceiverNames) for note in notes}
 
 
-async def names_of(
+async def read_names(
     lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None, also: Iterable[str] = ()
-) -> Names:
+) -> ReceiverNames:
     """Return the names that the database or the subscription knows, and those in `also`. Raises NotCommitted."""
     name, earlier = scope["consumer_name"], set(also)
     if subscription is not None:
         earlier.update(subscription.earlier_names or ())
-    for subscription_id, known in (await recorded(lane, scope["queue_id"])).items():
+    for subscription_id, known in (await read_recorded_names(lane, scope["queue_id"])).items():
         # Subscriptions with the same name share an inbox, and so its earlier names.
         if known.current == name or (subscription is not None and subscription_id == subscription.subscription_id):
             earlier.update(known.earlier)
-    return Names(name, tuple(sorted(earlier)))
+    return ReceiverNames(name, tuple(sorted(earlier)))
 
 
-async def record(transaction: Transaction, queue_id: str, subscription_id: str, names: Names) -> None:
+async def record_names(transaction: Transaction, queue_id: str, subscription_id: str, names: ReceiverNames) -> None:
     """Store the names of a subscription."""
     scope = {"consumer_name": state.OWNER, "queue_id": queue_id}
-    await state.write(transaction, scope, PREFIX + subscription_id, msgspec.json.encode(names).decode())
+    await state.write(transaction, scope, NOTE_PREFIX + subscription_id, msgspec.json.encode(names).decode())
 
 
-async def take_over_refused(transaction: Transaction, queue_id: str, names: Names) -> None:
+async def take_over_refused(transaction: Transaction, queue_id: str, names: ReceiverNames) -> None:
     """Move quarantined events that are not stored to the current name, under which Orbit now delivers them."""
     await transaction.execute(
         quarantine.TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id}

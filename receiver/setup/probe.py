@@ -16,7 +16,7 @@ from receiver.inbox.outcome import EventRefused
 from receiver.inbox.record import record_of
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.records.event_sql import SELECT_SCOPES
-from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
+from receiver.setup.startup import DatabaseRefused, check_at_start, check_essentials
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -30,7 +30,7 @@ PROOF_ROWS: Final = 8
 While COMMITs hang, each restart leaves a session behind that locks one row, so this also limits those sessions.
 """
 
-_REHEARSAL: Final = "rehearsal-"
+_FAKE_ID_PREFIX: Final = "rehearsal-"
 """A prefix that no real id can have, because ids are hexadecimal digits."""
 
 _log: Final = get_logger(__name__)
@@ -60,7 +60,7 @@ class Probe:
             "COMMIT": self.prove_commit,
         }
 
-    async def passes(self, in_doubt: Event | None, probes: int) -> bool:
+    async def is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
         The event `in_doubt` is stored as the test of a COMMIT if no inbox row is available for `prove_commit`. `probes`
@@ -68,7 +68,7 @@ class Probe:
         """
         self.lane.admit_again()  # another database's dump may have been loaded meanwhile
         try:
-            await check_again(self.lane)
+            await check_essentials(self.lane)
             await self.rehearse()
             if not await self.prove_commit() and in_doubt is not None:
                 # The outage began with the first events, so there is no row for a test COMMIT. Commit one of them.
@@ -89,10 +89,10 @@ class Probe:
         Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
         Safe to cancel.
         """
-        task_id = _made_up_id()
+        task_id = _fake_id()
         new, stale, *group = (
-            record_of(_made_up(self.store.scope["queue_id"], *task), **self.store.scope)
-            for task in ((task_id, 2), (task_id, 1), (_made_up_id(), 1), (_made_up_id(), 1))
+            record_of(_fake_event(self.store.scope["queue_id"], *task), **self.store.scope)
+            for task in ((task_id, 2), (task_id, 1), (_fake_id(), 1), (_fake_id(), 1))
         )
 
         async def work(transaction: Transaction) -> None:
@@ -154,12 +154,12 @@ class Probe:
         return [] if self.store.scope["consumer_name"] in names else sorted(names)
 
 
-def _made_up_id() -> str:
-    return _REHEARSAL + new_id()[len(_REHEARSAL) :]
+def _fake_id() -> str:
+    return _FAKE_ID_PREFIX + new_id()[len(_FAKE_ID_PREFIX) :]
 
 
-def _made_up(queue_id: str, task_id: str, version: int) -> Event:
-    event_id = _made_up_id()
+def _fake_event(queue_id: str, task_id: str, version: int) -> Event:
+    event_id = _fake_id()
     return Event(
         event_id=event_id, event_type="task.cancelled", queue_id=queue_id, task_id=task_id, task_version=version,
         state="", occurred_at=datetime.now(UTC), result=None, error_code=None, attempt_id=None, decision=None,

@@ -32,26 +32,26 @@ _SHORT_WORD: Final = 4
 """One other letter in so short a word usually makes another word, as in RECEIVER_HTTPS or RECEIVER_AGE."""
 
 
-def setting_like(name: str) -> str | None:
+def similar_setting(name: str) -> str | None:
     """Return the setting that a name is or resembles, or None."""
     if name in SETTINGS:
         return name
-    prefix, rest = _parts(re.sub(r"REC(?:IE|E|I)VER_", "RECEIVER_", name.strip().upper().replace("-", "_")))
+    prefix, rest = _split_prefix(re.sub(r"REC(?:IE|E|I)VER_", "RECEIVER_", name.strip().upper().replace("-", "_")))
     if not prefix:
         return None
-    similar = [setting for setting in SETTINGS if _resembles(rest, _parts(setting)[1])]
-    same_prefix = [setting for setting in similar if _parts(setting)[0] == prefix]
+    similar = [setting for setting in SETTINGS if _resembles(rest, _split_prefix(setting)[1])]
+    same_prefix = [setting for setting in similar if _split_prefix(setting)[0] == prefix]
     # Our prefixes are easy to confuse. But RECEIVER_URL or RECEIVER_QUEUE_ID may well be the application's own name.
     is_distinctive = prefix == "ORBIT_RECEIVER" or ("_" in rest and not rest.endswith(("_ID", "_FILE")))
     return max(same_prefix or (similar if is_distinctive else ()), default=None)  # RECEIVER_ wins over ORBIT_
 
 
-def option_like(name: str, options: Iterable[str]) -> str | None:
+def similar_option(name: str, options: Iterable[str]) -> str | None:
     """Return the option that a name is or resembles, or None."""
     return next((option for option in options if _resembles(name.upper(), option.upper())), None)
 
 
-def _parts(name: str) -> tuple[str, str]:
+def _split_prefix(name: str) -> tuple[str, str]:
     found = _NAME.fullmatch(name)
     return (found[1], found[2]) if found else ("", "")
 
@@ -69,8 +69,8 @@ def _is_same_word(given: str, ours: str) -> bool:
     if _ENDING.sub("", given) == _ENDING.sub("", ours):
         return True
     # This finds a letter that is missing, added, wrong or in the wrong place.
-    return not _shortened(given).isdisjoint(_shortened(ours))
+    return not _deletion_variants(given).isdisjoint(_deletion_variants(ours))
 
 
-def _shortened(word: str) -> set[str]:
+def _deletion_variants(word: str) -> set[str]:
     return {word, *(word[:index] + word[index + 1 :] for index in range(len(word)))}

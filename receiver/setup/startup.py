@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
 
-MIGRATE: Final = "run: receiver migrate"
+MIGRATE_ADVICE: Final = "run: receiver migrate"
 
 USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
 
@@ -70,7 +70,7 @@ async def check_at_start(lane: Lane) -> None:
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
     if missing := await lane.read(check_quarantine, budget_s=CALL_S):
-        _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE)
+        _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE_ADVICE)
     if tables.harmless:
         _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
 
@@ -83,7 +83,7 @@ async def tables_without_rollback(transaction: Transaction) -> str:
     return ", ".join(name for (name,) in await transaction.fetch(_NO_ROLLBACK))
 
 
-async def other_time_zone(transaction: Transaction) -> tuple[str, str] | None:
+async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] | None:
     """If NOW() differs between a handler and the server's other sessions, return how, and what to do.
 
     Raises DatabaseRefused if the server does not know the zone of the DSN.
@@ -108,13 +108,13 @@ async def other_time_zone(transaction: Transaction) -> tuple[str, str] | None:
 
 async def check_handler_tables(lane: Lane) -> None:
     """Warn of tables without rollback, and of another time zone. Raises NotCommitted and DatabaseRefused."""
-    if zones := await lane.read(other_time_zone, budget_s=CALL_S):
+    if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_S):
         _log.warning("time zones differ", reason=zones[0], todo=zones[1])
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
 
 
-async def check_again(lane: Lane) -> None:
+async def check_essentials(lane: Lane) -> None:
     """Raise DatabaseRefused if events could be lost or stored wrongly, or NotCommitted without an answer."""
     settings, tables = await lane.read(check_database, budget_s=CALL_S)
     if refused := [*settings, *tables.breaking]:

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
     from receiver.settings import ConsumeSettings, Settings
 
-_FIRST_WINDOW: Final = 64
+_LEGACY_WINDOW: Final = 64
 """The window with which release a9db0ec created its subscriptions."""
-_KEY: Final = "receiver."
+_KEY_PREFIX: Final = "receiver."
 
 
 async def subscribe(settings: Settings) -> Subscription:
@@ -44,10 +44,10 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     queue_id = settings.credentials.queue_id
     # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
     # one that created the subscription, so a window that was changed since then causes no conflict, and is kept.
-    key = f"{_KEY}{settings.consumer_name}.{queue_id}"
+    key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
-    for one in (await _visible(client)).subscriptions:
+    for one in (await _list_visible_subscriptions(client)).subscriptions:
         # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
         if one.earlier_names and one.binding and one.binding.name == settings.consumer_name:
             return one
@@ -57,17 +57,17 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
         if error.code != "IDEMPOTENCY_CONFLICT":
             raise
     # The subscription may have the earlier default window, which an older node takes for a different request.
-    return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
+    return await client.create_subscription(key, replace(wanted, window=_LEGACY_WINDOW))
 
 
-async def other_names(settings: Settings) -> list[str]:
+async def list_other_receivers(settings: Settings) -> list[str]:
     """Return the names of the queue's other receivers, as far as the credential may see them. Raises OrbitError."""
     async with OrbitClient(settings.url, settings.credentials) as client:
-        names = _receivers(await _visible(client), settings.credentials.queue_id)
+        names = _receiver_names(await _list_visible_subscriptions(client), settings.credentials.queue_id)
     return sorted(set(names.values()) - {settings.consumer_name})
 
 
-async def _visible(client: OrbitClient) -> SubscriptionPage:
+async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
     """Return the subscriptions. The page is empty without events:read, which subscribing does not need."""
     try:
         return await client.list_subscriptions()
@@ -77,7 +77,7 @@ async def _visible(client: OrbitClient) -> SubscriptionPage:
         return SubscriptionPage(subscriptions=[])
 
 
-async def located(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
+async def with_subscription(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
     """Return the settings with their subscription. If none is configured, ask Orbit for that of the name and queue.
 
     With a separate Orbit, this only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration
@@ -87,11 +87,11 @@ async def located(settings: ConsumeSettings, client: OrbitClient | None = None) 
         return settings
     if client is None:
         async with OrbitClient(settings.url, settings.credentials) as own:
-            return await located(settings, own)
+            return await with_subscription(settings, own)
     page = await client.list_subscriptions()
     if settings.embedded and not page.subscriptions:  # so that `status` and `doctor` work before the first worker
         return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
-    name, names = settings.consumer_name, _receivers(page, settings.credentials.queue_id)
+    name, names = settings.consumer_name, _receiver_names(page, settings.credentials.queue_id)
     found = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(found) == 1:
         return dataclasses.replace(settings, subscription_id=found[0])
@@ -110,15 +110,15 @@ async def located(settings: ConsumeSettings, client: OrbitClient | None = None) 
     raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
 
 
-def _receivers(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
+def _receiver_names(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
     """Map subscription ids to receiver names: the name in the binding, or else the name in the idempotency key."""
     names = {}
     for one in page.subscriptions:
         key = (page.keys or {}).get(one.subscription_id, "")
         if one.binding and one.queue_id == queue_id:
             names[one.subscription_id] = one.binding.name
-        elif key.startswith(_KEY) and key.endswith(f".{queue_id}"):
-            names[one.subscription_id] = key.removeprefix(_KEY).removesuffix(f".{queue_id}")
+        elif key.startswith(_KEY_PREFIX) and key.endswith(f".{queue_id}"):
+            names[one.subscription_id] = key.removeprefix(_KEY_PREFIX).removesuffix(f".{queue_id}")
     return names
 
 

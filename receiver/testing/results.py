@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 QUEUE_ID: Final = "1" * 32
 
-_TYPES: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
+_EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
 
 
 class Submitted(NamedTuple):
@@ -66,22 +66,22 @@ def make_event(
     `result` is what a worker's handler returns. `members` are further members of the event, such as `key`, `labels`,
     `handler`, `retry_of` and `error_code`.
     """
-    if state not in _TYPES:
-        raise ValueError(f"state: must be one of {', '.join(_TYPES)}")
+    if state not in _EVENT_TYPE_BY_STATE:
+        raise ValueError(f"state: must be one of {', '.join(_EVENT_TYPE_BY_STATE)}")
     try:
         written = None if result is None else msgspec.Raw(payload_of(result))
     except Unfit as error:
         raise ValueError(f"result: {error.part} has no JSON") from None
     event = {
         "event_id": new_id(),
-        "event_type": _TYPES[state],
+        "event_type": _EVENT_TYPE_BY_STATE[state],
         "queue_id": QUEUE_ID,
         "task_id": new_id() if task_id is None else task_id,
         "task_version": str(task_version),
         "state": state,
         "occurred_at": datetime.now(UTC),
         "result": written,
-        "error_code": "TEST" if RULES[_TYPES[state]].error_code is Presence.REQUIRED else None,
+        "error_code": "TEST" if RULES[_EVENT_TYPE_BY_STATE[state]].error_code is Presence.REQUIRED else None,
         **members,
     }
     return Event.parse(msgspec.json.encode({name: value for name, value in event.items() if value is not None}))
@@ -146,17 +146,17 @@ async def submitted(*, dsn: str | None = None) -> list[Submitted]:
     The only default of `dsn` is Django's test database. Safe to cancel.
     """
     async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
-        return [_submitted(*row) for row in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
+        return [_submitted_from_row(*row) for row in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
 
 
 def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
     """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
     if dsn is None:
-        return [_submitted(*row) for row in query_test_database(WRITTEN)]
+        return [_submitted_from_row(*row) for row in query_test_database(WRITTEN)]
     return asyncio.run(submitted(dsn=dsn))
 
 
-def _submitted(key: str, request: str, queue_id: str) -> Submitted:
+def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
     task = task_in(request, queue_id)
     payload = bytes(task.payload)
     if task.payload_version == CELERY:

@@ -34,7 +34,7 @@ from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.outbox.request import task_in
 from receiver.outbox.revoked import Revoked
-from receiver.quarantine.notice import named_insert, notice_of
+from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
 from receiver.records.access import Rows, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
 from receiver.records.revocations.rows import REVOKED
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
 
 _LIMITS: Final = Limits()
-_DELIVERIES: Final = 1000
+_MAX_DELIVERIES: Final = 1000
 """A task may retry without end, but a test must end."""
 
 
@@ -77,9 +77,9 @@ async def run_tasks(
     dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
     events: list[Event] = []
     async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
-        while tasks := await _waiting(lane, name or receiver_name(), delayed=not events):
+        while tasks := await _read_waiting_tasks(lane, name or receiver_name(), delayed=not events):
             for key, queue_id, task in tasks:
-                handler = _handler_of(app, task)
+                handler = _find_handler(app, task)
                 task_id = new_id()
                 # As in a relay, the row notes its queue, because its result can only be found with that.
                 chosen = None if queue_id else QUEUE_ID
@@ -89,11 +89,11 @@ async def run_tasks(
                 if await _is_revoked(app, Revoked(lane, queue_id or QUEUE_ID), task, key):
                     ended: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
                 else:
-                    ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
+                    ended = await _run_with_retries(handler, task, key, task_id, raise_errors=raise_errors)
                 about = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
                 store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
-                await (store() if raise_errors else _deliver(lane, events[-1], store))
+                await (store() if raise_errors else _store_with_retries(lane, events[-1], store))
     return events
 
 
@@ -111,23 +111,23 @@ async def _is_revoked(app: App, revoked: Revoked, task: SubmitTask, key: str) ->
     return lookup is not None and await revoked.find(lookup) is not None
 
 
-async def _deliver(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
+async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
     """Store an event as often as its function asks for, and announce the failure if that gives up."""
-    for attempt in range(1, _DELIVERIES + 1):
+    for attempt in range(1, _MAX_DELIVERIES + 1):
         token = ATTEMPTS.set({event.event_id: attempt})
         try:
             await store()
         except Retrying:
             continue
         except GivingUp as answer:
-            notice = notice_of(event, answer.end)
+            notice = failure_notice_row(event, answer.end)
             assert notice is not None
-            insert = partial(Transaction.execute, statement=named_insert(notice), parameters=notice)
+            insert = partial(Transaction.execute, statement=notice_insert_statement(notice), parameters=notice)
             await lane.run(insert, budget_s=STORE_TIMEOUT_S)
         finally:
             ATTEMPTS.reset(token)
         return
-    raise TaskFailed(f"{event.handler} still asks for a retry after {_DELIVERIES} tries")
+    raise TaskFailed(f"{event.handler} still asks for a retry after {_MAX_DELIVERIES} tries")
 
 
 def run_tasks_sync(
@@ -141,7 +141,7 @@ def run_tasks_sync(
     )
 
 
-async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
+async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
     for key, queue_id in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
@@ -151,7 +151,7 @@ async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, s
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
 
 
-def _handler_of(app: App, task: SubmitTask) -> RegisteredHandler:
+def _find_handler(app: App, task: SubmitTask) -> RegisteredHandler:
     version, payload_version = task.handler_version, task.payload_version
     wanted = Capability(handler=task.handler, handler_version=version, payload_version=payload_version)
     if wanted not in app.handlers:
@@ -159,7 +159,7 @@ def _handler_of(app: App, task: SubmitTask) -> RegisteredHandler:
     return app.handlers[wanted]
 
 
-async def _run(
+async def _run_with_retries(
     handler: RegisteredHandler, task: SubmitTask, key: str, task_id: str, *, raise_errors: bool
 ) -> dict[str, object]:
     """Run a task with its retries, and return the arguments of `make_event` that describe its outcome.
@@ -179,7 +179,7 @@ async def _run(
             key=key,
             labels=task.labels or {},
         )
-        report, errors = await _attempt(handler, task, context)
+        report, errors = await _run_attempt(handler, task, context)
         result = None if report.result is None else msgspec.Raw(report.result.encode())
         if report.outcome is Outcome.SUCCEEDED:
             return {"result": result, "attempt_id": context.attempt_id}
@@ -198,7 +198,7 @@ async def _run(
     return {"state": "FAILED", "error_code": report.error_code, "result": result}
 
 
-async def _attempt(
+async def _run_attempt(
     handler: RegisteredHandler, task: SubmitTask, context: TaskContext
 ) -> tuple[Report, list[BaseException]]:
     """Call the function as a worker does. Return its report, and its exception if it has raised one."""

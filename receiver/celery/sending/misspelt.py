@@ -11,7 +11,7 @@ from orbit.protocol.encrypted import ENCRYPTED
 from receiver.app.extension import Ignored
 from receiver.celery.messages import concurrency
 from receiver.encryption.keys import ENCRYPT_ALL_SETTING
-from receiver.setup.spelling import option_like, setting_like
+from receiver.setup.spelling import similar_option, similar_setting
 
 _OF_CALL: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
 _OF_TASK: Final = (*_OF_CALL, "exactly_once")
@@ -43,12 +43,12 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     of_transport = celery.conf.broker_transport_options or {}
     yield from _misspelt("broker_transport_options", of_transport, ("transactional",))
     for name in of_transport:
-        if option_like(str(name), (ENCRYPTED, "encrypt_all")):
+        if similar_option(str(name), (ENCRYPTED, "encrypt_all")):
             yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?")
     if unread := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread
     for name in sorted(map(str, celery.conf.keys())):
-        if name not in checked and (meant := setting_like(name)) and meant not in checked:
+        if name not in checked and (meant := similar_setting(name)) and meant not in checked:
             yield Ignored(f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings")
 
 
@@ -87,4 +87,4 @@ def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...])
             yield Ignored(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
 
 
-_option_like: Final = lru_cache(maxsize=1000)(option_like)
+_option_like: Final = lru_cache(maxsize=1000)(similar_option)

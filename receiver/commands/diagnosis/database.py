@@ -22,19 +22,19 @@ from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_S
-from receiver.repair.prune.needs import advice_to_grant
-from receiver.restore.fence import CREATE, UNFENCED
+from receiver.repair.prune.requirements import advice_to_grant
+from receiver.restore.fence import NO_FENCE_ADVICE, NO_FENCE_EFFECT
 from receiver.settings import DEFAULT_NAME, describe_weak_tls
 from receiver.setup import advice
-from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
+from receiver.setup.binding import NO_BINDING_EFFECT, BindingRefused, check_binding
 from receiver.setup.probe import Probe
 from receiver.setup.startup import (
-    MIGRATE,
+    MIGRATE_ADVICE,
     USE_INNODB,
     DatabaseRefused,
     check_database,
     check_quarantine,
-    other_time_zone,
+    find_time_zone_mismatch,
     tables_without_rollback,
 )
 
@@ -92,7 +92,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                     return
             else:
                 yield untested if skipped else Check(State.OK, name)
-        unfenced = [(UNFENCED, CREATE)] if await is_paused(lane, scope) is None else []
+        unfenced = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
         warnings = partial(_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded)
         for detail, todo in await lane.read(warnings, budget_s=CALL_S) + unfenced:
@@ -162,7 +162,7 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
     except expected() as error:
         return Check(State.FAILED, name, explain_error(error))
     if database.unusable is not None:
-        return Check(State.WARNING, name, f"{UNNOTICED}, because {database.unusable}", MIGRATE)
+        return Check(State.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
     return Check(State.OK, name)
 
 
@@ -170,7 +170,7 @@ async def _handler(lane: Lane) -> AsyncIterator[Check]:
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
         yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
-        if zones := await lane.read(other_time_zone, budget_s=CALL_S):
+        if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_S):
             yield Check(State.WARNING, "your function", *zones)
     except DatabaseRefused as error:
         yield Check(State.FAILED, "your function", str(error))
@@ -199,7 +199,7 @@ async def _warnings(transaction: Transaction, *, has_handler: bool, embedded: bo
     ((database, roles),) = await transaction.fetch(_ROLES)
     using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using}"))
-    more = advice.too_much([row[0] for row in grants], database)
+    more = advice.excess_privileges([row[0] for row in grants], database)
     if has_handler:  # the user's code has the same account, and may delete rows
         more = [one for one in more if one != "DELETE"]
     if more:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.observe.monitor import Monitor
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.queries import StoredEvent, Tables
     from receiver.settings import ConsumeSettings
 
@@ -64,7 +64,7 @@ class Stored(NamedTuple):
     events: list[StoredEvent] | None
     oldest: datetime | None
     day: Day | None
-    refused: list[Entry] | None
+    refused: list[QuarantineEntry] | None
     signs: Signs
 
 
@@ -135,7 +135,7 @@ class Facts:
         tables = await self.queries.tables()
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
-        refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
+        refused = await self.quarantine.list_open(REFUSED) if "receiver_quarantine" in tables.sizes else None
         signs = await read_signs(self.lanes, self.settings, ANSWER_S)
         try:
             if tables.searchable:

@@ -148,7 +148,7 @@ class Pages:
             facts.settings.subscription_id,
             quarantined=len(refused) if len(refused) < REFUSED else await facts.monitor.quarantined() or REFUSED,
             missing=facts.monitor.loss.missing,
-            gone=facts.monitor.loss.gone,
+            gone=facts.monitor.loss.lost_for_good,
             doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
             **signs,
@@ -211,7 +211,7 @@ class Pages:
         wanted = as_id or key
         async with asyncio.timeout(FIND_S):
             view, event = await queries.view(wanted), await queries.event(wanted)
-            refused = await self._facts.quarantine.about(as_id, key)
+            refused = await self._facts.quarantine.search(as_id, key)
             last = [] if view is None else await queries.events([view.last_event_id])
             unsent = await with_progress(self._facts.flows, await self._facts.outbox.keyed(key), members=True)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))

@@ -146,7 +146,7 @@ class StallCheck:
                 async for _, message in messages_of(self._rows, keys):
                     has_messages = True
                     has_unreadable |= not message.is_whole
-                    for chord in message.leads_to(left):
+                    for chord in message.mentioned_groups(left):
                         del left[chord]
                 if not left:
                     return []
@@ -181,7 +181,7 @@ class StallCheck:
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
         async for runs in search_pages(self._client, search, self._most):
             ids = {run.task.key: run.task.labels[ID_LABEL] for run in runs if run.task.key and _is_ignored(run)}
-            leads = {key: message.leads_to(left) async for key, message in messages_of(self._rows, list(ids))}
+            leads = {key: message.mentioned_groups(left) async for key, message in messages_of(self._rows, list(ids))}
             for key, member in ids.items():
                 for chord in leads.get(key, set()) & left.keys():
                     join, member_id = left[chord], stored_id(member)

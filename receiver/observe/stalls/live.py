@@ -24,8 +24,8 @@ from receiver.records.access import LONG_AGO
 from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
 from receiver.records.outbox.pruning import sizes
 from receiver.records.results.rows import stored_id
-from receiver.repair.prune.chords import Searched, message_in, searched
-from receiver.repair.prune.removal import batches
+from receiver.repair.prune.chords import MessageText, decode_for_search, read_message
+from receiver.repair.prune.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -112,25 +112,25 @@ class LiveTasks:
             yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE]))
 
 
-async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, Searched]]:
+async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
     """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
     missing = set(keys)
-    for batch in batches((await sizes(rows, keys)).items()):
+    for batch in split_into_batches((await sizes(rows, keys)).items()):
         for key, _, request in await rows.fetch(REQUESTS, keys=batch):
             missing.discard(key)
-            if (message := await message_in(rows, request, _decoded)) is not None:
+            if (message := await read_message(rows, request, _decoded)) is not None:
                 yield key, message
     for key in missing:  # a separate Orbit keeps its tasks when a restore removes their rows
-        yield key, Searched(b"", is_whole=False, sent_at=LONG_AGO)
+        yield key, MessageText(b"", is_whole=False, sent_at=LONG_AGO)
 
 
-def _decoded(stored: Mapping[str, Any]) -> Searched:
+def _decoded(stored: Mapping[str, Any]) -> MessageText:
     try:
-        text, is_whole, sent_at = searched(decrypt_message(stored))
+        text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
     except InvalidConfiguration:  # a web process need not have the keys
-        text, is_whole, sent_at = searched(stored)._replace(is_whole="no_steps" in stored)
+        text, is_whole, sent_at = decode_for_search(stored)._replace(is_whole="no_steps" in stored)
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
     # Such a task carries the messages of other tasks, which can be encrypted or stored elsewhere.
     is_carrier = stored.get("end", {}).get("state") == "CARRIED"
-    return Searched(text, is_whole and not is_carrier, sent_at)
+    return MessageText(text, is_whole and not is_carrier, sent_at)

@@ -96,7 +96,7 @@ async def _by_orbit_id(reader: Reader, text: str) -> Task | None:
         return None
     if (found := await _one(reader, wanted)) is not None:
         return found
-    if refused := await reader.quarantine.about(wanted, None):
+    if refused := await reader.quarantine.search(wanted, None):
         return (await reader.of_refusals(refused[:1]))[0]
     view = await reader.inbox.view(wanted)
     for stored in await reader.inbox.events([wanted if view is None else view.last_event_id]):
@@ -117,7 +117,7 @@ async def _by_key(reader: Reader, text: str) -> Task | None:
         return (await reader.of_unsent(rows[:1]))[0]
     if runs := await _runs_with_key(reader, text):
         return await _one(reader, runs[-1].task_id)
-    refused = await reader.quarantine.about(None, text)
+    refused = await reader.quarantine.search(None, text)
     return (await reader.of_refusals(refused[:1]))[0] if refused else None
 
 

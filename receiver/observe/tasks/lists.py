@@ -306,7 +306,7 @@ async def _quarantined(reader: Reader, at: str, most: int) -> _Batch:
     entries = sorted(
         (
             one
-            for one in await reader.quarantine.waiting(2 * QUARANTINED_MOST)
+            for one in await reader.quarantine.list_open(2 * QUARANTINED_MOST)
             if after is None or (one.first_seen_at, one.delivery_id) < after
         ),
         key=lambda one: (one.first_seen_at, one.delivery_id),
@@ -317,7 +317,7 @@ async def _quarantined(reader: Reader, at: str, most: int) -> _Batch:
 
 
 async def _given_up(reader: Reader, at: str, most: int, *, only_requested: bool) -> _Batch:
-    rows = await reader.quarantine.last_discarded(_pair_in(at), most, only_requested=only_requested)
+    rows = await reader.quarantine.list_discarded(_pair_in(at), most, only_requested=only_requested)
     positions = [_position(when, one.delivery_id) for when, one in rows]
     return _at_home(positions, await reader.of_refusals([one for _, one in rows]), has_more=len(rows) == most)
 

@@ -28,7 +28,7 @@ from receiver.records.outbox.unsent import UnsentTasks
 from receiver.records.queries import Queries
 from receiver.records.revocations.rows import Revocation, Target, make_target
 from receiver.records.revocations.statements import find_revocations
-from receiver.setup.binding import unless_older
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall
     from orbit.protocol.http.search import FoundTask, FoundTasks
     from orbit.sdk import OrbitClient
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.outbox.unsent import Unsent
     from receiver.settings import ConsumeSettings
 
@@ -124,7 +124,7 @@ class Reader:
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
         now = await Rows(lanes, {}, ANSWER_S).now()
-        if (workers := await unless_older(client.list_workers())) is None:
+        if (workers := await none_if_unsupported(client.list_workers())) is None:
             raise OrbitTooOld
         page = await client.list_queues()
         queue = next(one for one in page.queues if one.queue_id == settings.credentials.queue_id)
@@ -146,14 +146,14 @@ class Reader:
         return [
             *await self.of_runs(await self.runs(list(dict.fromkeys([*ids, *sent])))),
             *await self.of_unsent([one for one in rows if one.entry.state != RowState.SUBMITTED]),
-            *await self.of_refusals(await self.quarantine.unstored(deliveries)),
+            *await self.of_refusals(await self.quarantine.find_unstored(deliveries)),
         ]
 
     async def of_runs(self, runs: Sequence[FoundTask]) -> list[Task]:
         """Return the tasks of runs in Orbit, in the same order."""
         deliveries = {one.task.task_id: one.delivery for one in runs if one.delivery}
         unacknowledged = [task_id for task_id, one in deliveries.items() if one.state is not DeliveryState.ACKED]
-        entries = await self.quarantine.unstored([one.delivery_id for one in deliveries.values()])
+        entries = await self.quarantine.find_unstored([one.delivery_id for one in deliveries.values()])
         refusals = {one.task_id: one for one in entries}
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
         stored_versions = {task_id: version for task_id, version, *_ in views}
@@ -193,10 +193,12 @@ class Reader:
             for what, row in zip(sent, rows, strict=True)
         ]
 
-    async def of_refusals(self, entries: Sequence[Entry]) -> list[Task]:
+    async def of_refusals(self, entries: Sequence[QuarantineEntry]) -> list[Task]:
         """Return the tasks of results in the quarantine, in the same order. Orbit may have removed them."""
         runs = {one.task.task_id: one for one in await self.runs([one.task_id for one in entries if one.task_id])}
-        events = await self.quarantine.outlines([one.delivery_id for one in entries if one.task_id not in runs])
+        events = await self.quarantine.read_abridged_events(
+            [one.delivery_id for one in entries if one.task_id not in runs]
+        )
         tasks = []
         for entry in entries:
             run, ref = runs.get(entry.task_id or ""), f"{DELIVERY}{entry.delivery_id}"

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.flows.reading import Flow
     from receiver.observe.find import Told
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.outbox.unsent import Unsent
 
 
@@ -99,7 +99,7 @@ class Facts:
 
     run: FoundTask | None = None
     unsent: Unsent | None = None
-    refusal: Entry | None = None
+    refusal: QuarantineEntry | None = None
     stored: Told | None = None
     flow: Flow | None = None
     is_stored: bool = False
@@ -190,7 +190,7 @@ def _what_has_failed(run: FoundTask | None) -> str:
     return "It was rolled back."
 
 
-def _next_try(refusal: Entry | None, delivery: ResultDelivery | None) -> str:
+def _next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | None) -> str:
     if (refusal and refusal.is_retry_requested) or (delivery and delivery.state is DeliveryState.PENDING):
         return "The next try waits for a worker."
     if delivery is not None and delivery.state is DeliveryState.LEASED:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.history import AttemptRecord, AuditEntry
     from orbit.protocol.http.tasks import TaskSummary
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
 
 _ENDS: Final = {
     "SUCCEEDED": "Succeeded",
@@ -60,7 +60,7 @@ def steps_of(
     ]
 
 
-def steps_of_result(refusal: Entry | None, cause: str, stored_at: datetime | None) -> list[Step]:
+def steps_of_result(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[Step]:
     """Return the tries to commit a result or an `exactly_once` body. Only the first and the last failure are kept."""
     steps = []
     if refusal is not None:

@@ -14,7 +14,7 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
 | blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
-| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived.give_up  | a replay has doubled a chord  |
+| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived_tasks.give_up  | a replay has doubled a chord  |
 | waiting (5)          | submitted   | MARK_SUBMITTED     | the relay: claims.settle | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |
@@ -23,7 +23,7 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | waiting, submitted   | submitted   | FOLLOW_TEXT        | quarantine.resubmission  | `quarantine resubmit`         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
-| refused              | submitted   | MARK_SUBMITTED     | restore.derived          | a replay finds it in Orbit    |
+| refused              | submitted   | MARK_SUBMITTED     | restore.derived_tasks          | a replay finds it in Orbit    |
 | submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |

@@ -20,7 +20,7 @@ _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
 
 # The relay records Orbit's answer. These two test no state: `claims.settle` locks and reads the rows first. A replay
-# (`restore.derived`) and an application's tests (`testing.tasks`) also use MARK_SUBMITTED, without that lock.
+# (`restore.derived_tasks`) and an application's tests (`testing.tasks`) also use MARK_SUBMITTED, without that lock.
 MARK_SUBMITTED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
     f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"

@@ -22,8 +22,8 @@ from receiver.records.bodies.parts import READ_PARTS
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.blocked import REQUESTS
 from receiver.records.outbox.states import RowState
-from receiver.repair.prune.removal import batches
-from receiver.repair.prune.steps import paced
+from receiver.repair.prune.common import run_paced
+from receiver.repair.prune.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-PAGE: Final = 1000
-SENDING: Final = timedelta(days=1)
+PAGE_SIZE: Final = 1000
+MAX_SENDING_TIME: Final = timedelta(days=1)
 """A message that cannot be searched counts for a chord unless it was sent this long after the chord's last change."""
 
 _SEARCHABLE_TYPES: Final = frozenset(
@@ -43,13 +43,13 @@ _SEARCHABLE_ID: Final = re.compile(r"[\w.:-]+")
 """No serializer escapes these characters."""
 _ZLIB: Final = "application/x-gzip"
 """kombu's name for the compression that the steps of a long chain have."""
-_DECOMPRESSED_BYTES: Final = 1024 * 1024
+_MAX_DECOMPRESSED_BYTES: Final = 1024 * 1024
 """A few bytes can expand to any size. This is more than a step has that a worker compresses."""
 
-_PARTS: Final = named(READ_PARTS)
+_READ_PARTS: Final = named(READ_PARTS)
 
 
-class Chord(NamedTuple):
+class IncompleteChord(NamedTuple):
     """A chord that is not complete. `key` is that of its own blocked row."""
 
     group_id: str
@@ -57,23 +57,23 @@ class Chord(NamedTuple):
     changed_at: datetime
 
 
-class Searched(NamedTuple):
+class MessageText(NamedTuple):
     """The `text` of a message. It has all that the message says if it `is_whole`, unlike one in bzip2."""
 
     text: bytes
     is_whole: bool
     sent_at: datetime
 
-    def leads_to(self, chords: Iterable[str]) -> set[str]:
+    def mentioned_groups(self, chords: Iterable[str]) -> set[str]:
         """Return those of these groups' ids that the message has."""
         return {chord for chord in chords if chord.encode() in self.text}
 
-    def may_lead_to(self, chord: Chord, *, is_blocked: bool) -> bool:
+    def may_lead_to(self, chord: IncompleteChord, *, is_blocked: bool) -> bool:
         """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
-        if self.leads_to([chord.group_id]):
+        if self.mentioned_groups([chord.group_id]):
             return True
         is_certain = self.is_whole and is_searchable(chord.group_id)
-        return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + SENDING
+        return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + MAX_SENDING_TIME
 
 
 def is_searchable(group_id: str) -> bool:
@@ -81,40 +81,42 @@ def is_searchable(group_id: str) -> bool:
     return _SEARCHABLE_ID.fullmatch(group_id) is not None
 
 
-def searched(message: Mapping[str, Any]) -> Searched:
+def decode_for_search(message: Mapping[str, Any]) -> MessageText:
     """Decode a stored message of Celery as far as that runs no code. No I/O. Raises what a malformed one leads to."""
     text, types = json.dumps(message).encode(), []
     compression = message["headers"].get("compression")
     if message.get("content-type"):
         types.append(message["content-type"])
         body = b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else b""
-        if compression == _ZLIB and (plain := _decompressed(body)) is not None:
+        if compression == _ZLIB and (plain := _decompress(body)) is not None:
             body, compression = plain, None
         text += body
     if callback := message.get("end", {}).get("callback"):
         types.append(callback["type"])
         text += b64decode(callback["value"])
     is_whole = _SEARCHABLE_TYPES.issuperset(types) and not compression
-    return Searched(text, is_whole, datetime.fromtimestamp(message.get("sent_at", 0), UTC).replace(tzinfo=None))
+    return MessageText(text, is_whole, datetime.fromtimestamp(message.get("sent_at", 0), UTC).replace(tzinfo=None))
 
 
-def _decompressed(body: bytes) -> bytes | None:
+def _decompress(body: bytes) -> bytes | None:
     """Return None for a body that is damaged or too large."""
     stream = zlib.decompressobj()
     try:
-        plain = stream.decompress(body, _DECOMPRESSED_BYTES)
+        plain = stream.decompress(body, _MAX_DECOMPRESSED_BYTES)
     except zlib.error:
         return None
     return plain if stream.eof else None
 
 
-async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord]) -> set[Chord]:
+async def find_abandoned_chords(
+    rows: Rows, names: Sequence[str], chords: Iterable[IncompleteChord]
+) -> set[IncompleteChord]:
     """Return the chords that no task leads to. `names` are those of the views. Raises NotCommitted. Safe to cancel."""
     left = set(chords)
     if not left:
         return left
-    async for key, state, request in _without_success(rows, names):
-        if (message := await message_in(rows, request, _decoded)) is not None:
+    async for key, state, request in _read_unsuccessful_rows(rows, names):
+        if (message := await read_message(rows, request, _decrypt_and_decode)) is not None:
             is_blocked = state == RowState.BLOCKED
             left = {one for one in left if one.key == key or not message.may_lead_to(one, is_blocked=is_blocked)}
         if not left:
@@ -122,29 +124,29 @@ async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord
     return left
 
 
-async def _without_success(rows: Rows, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
-    async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE, names=list(names), begun=await rows.now()):
-        for keys in batches((key, size) for key, size, counts in page if counts):
-            for row in await paced(rows.fetch(REQUESTS, keys=keys)):
+async def _read_unsuccessful_rows(rows: Rows, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
+    async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(names), begun=await rows.now()):
+        for keys in split_into_batches((key, size) for key, size, counts in page if counts):
+            for row in await run_paced(rows.fetch(REQUESTS, keys=keys)):
                 yield row
 
 
-async def message_in(rows: Rows, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
+async def read_message(rows: Rows, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
     """Decode a request's message. Return None for a task that is not Celery's, or that no worker could read either."""
     try:
         task = json.loads(request)
         if task.get("payload_version") != PAYLOAD_VERSION:
             return None
         message = task["payload"]
-        if "stored" in message and (parts := await rows.fetch(_PARTS, sha256=str(message["stored"]["sha256"]))):
+        if "stored" in message and (parts := await rows.fetch(_READ_PARTS, sha256=str(message["stored"]["sha256"]))):
             message = json.loads(b"".join(part for (part,) in parts))
         return decode(message)
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
         return None
 
 
-def _decoded(message: Mapping[str, Any]) -> Searched:
+def _decrypt_and_decode(message: Mapping[str, Any]) -> MessageText:
     try:
-        return searched(decrypt_message(message))
+        return decode_for_search(decrypt_message(message))
     except KeyMissing:
-        return searched(message)._replace(is_whole=False)
+        return decode_for_search(message)._replace(is_whole=False)

@@ -3,8 +3,8 @@
 | a row whose `due_at` has come                | what happens                             |
 | -------------------------------------------- | ---------------------------------------- |
 | has not expired                              | it is due when it expires                |
-| is of a member of a chord that is not closed | it is due again after `CHORD_AGAIN_S`    |
-| is a piece of a task's current progress      | it is due again after `PROGRESS_AGAIN_S` |
+| is of a member of a chord that is not closed | it is due again after `CHORD_RECHECK_S`    |
+| is a piece of a task's current progress      | it is due again after `PROGRESS_RECHECK_S` |
 | is another piece to which its id refers      | it is due again after `UNUSED_PIECES_S`  |
 | any other                                    | it goes, and then its pieces             |
 
@@ -22,47 +22,47 @@ from receiver.records.joins import lookups
 from receiver.records.outbox.rows import CALL_S
 from receiver.records.results import statements
 from receiver.records.results.rows import CHORD_COPY_PREFIX, GROUP_PART, TASK_PART, UNUSED_PIECES_S, referenced_parts
-from receiver.repair.prune.removal import batches
-from receiver.repair.prune.steps import paced
+from receiver.repair.prune.common import run_paced
+from receiver.repair.prune.removal import split_into_batches
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Asked, Transaction
-    from receiver.repair.prune.steps import Commit
+    from receiver.repair.prune.common import Commit
 
-PAGE: Final = 200
-CHORD_AGAIN_S: Final = 3600
+PAGE_SIZE: Final = 200
+CHORD_RECHECK_S: Final = 3600
 """So soon after its chord has closed does an expired value go."""
-PROGRESS_AGAIN_S: Final = 3600
+PROGRESS_RECHECK_S: Final = 3600
 """Progress will be replaced. But each postponement writes its pieces into the binary log, so it is not shorter."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
     """Look at all rows that are due, if the table is there. Raises DatabaseError. Safe to cancel and to repeat."""
     rows = Rows(lane, {}, CALL_S)
-    fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE)
+    fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
         sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice
-        for batch in batches(sizes):
+        for batch in split_into_batches(sizes):
             # If this is interrupted, the other pieces go when they are due themselves.
-            for result_id, piece in await paced(commit(partial(_decide_batch, batch))):
-                await paced(commit(partial(_delete_piece, result_id, piece)))
+            for result_id, piece in await run_paced(commit(partial(_process_batch, batch))):
+                await run_paced(commit(partial(_delete_piece, result_id, piece)))
 
 
-async def _decide_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[tuple[str, str]]:
-    """Like `_decide`, for pairs of a part and an id. Each chord has its own part, but needs no COMMIT of its own."""
+async def _process_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[tuple[str, str]]:
+    """Like `_delete_or_postpone`, for pairs of a part and an id. Each chord has its own part, but needs no COMMIT of its own."""
     ids_by_part: dict[str, list[str]] = defaultdict(list)
     for part, result_id in rows:
         ids_by_part[part].append(result_id)
-    return [piece for part, ids in ids_by_part.items() for piece in await _decide(ids, part, tx)]
+    return [piece for part, ids in ids_by_part.items() for piece in await _delete_or_postpone(ids, part, tx)]
 
 
-async def _decide(ids: list[str], part: str, tx: Transaction) -> list[tuple[str, str]]:
+async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> list[tuple[str, str]]:
     """Delete or postpone these rows. Return the ids and parts of the pieces to which deleted rows have referred."""
     locked = await tx.fetch(statements.LOCK_DUE, {"ids": ids, "part": part})
     # Only after the lock, because a member's value commits together with its place in the chord.
-    needed = await _needed_among(tx, ids, part)
+    needed = await _find_needed(tx, ids, part)
     writes: list[Asked] = []
     pieces = []
     for result_id, has_expired, content in locked:
@@ -86,14 +86,14 @@ def _is_outcome(part: str) -> bool:
     return part == TASK_PART or part.startswith(CHORD_COPY_PREFIX)
 
 
-async def _needed_among(tx: Transaction, ids: list[str], part: str) -> dict[str, int]:
+async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, int]:
     """Return the ids whose rows must stay, each with the seconds until it is due again."""
     if part == GROUP_PART:
         return {}
     if _is_outcome(part):
-        return {result_id: CHORD_AGAIN_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
+        return {result_id: CHORD_RECHECK_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
     return {
-        result_id: PROGRESS_AGAIN_S if is_progress else UNUSED_PIECES_S
+        result_id: PROGRESS_RECHECK_S if is_progress else UNUSED_PIECES_S
         for result_id, content, is_progress in await tx.fetch(statements.REFERENCES, {"ids": ids})
         if part in referenced_parts(content)
     }

@@ -9,26 +9,26 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.repair import RepairRefused
-from receiver.restore.deliveries import deliveries_in
+from receiver.restore.deliveries import list_deliveries_in_state
 
 if TYPE_CHECKING:
     from orbit.protocol.http.removal import RemovalStatus
     from orbit.sdk import DeliveryRecord, OrbitClient
 
-MARGIN: Final = timedelta(hours=1)
+CLOCK_MARGIN: Final = timedelta(hours=1)
 """The times of a Horizon are moved back by this much, because the clocks of the two databases may differ."""
 
 
 class Horizon(NamedTuple):
     """What Orbit can still deliver to any subscription of the queue.
 
-    `pending` is the time of the oldest PENDING delivery. `given` has the events of LEASED deliveries, which a consumer
+    `pending` is the time of the oldest PENDING delivery. `leased_or_expired` has the events of LEASED deliveries, which a consumer
     has now, and of EXPIRED ones, which a person can have sent again. `oldest` is the time of the oldest delivery in any
     state. A time is None if there is no such delivery.
     """
 
     pending: datetime | None
-    given: frozenset[str]
+    leased_or_expired: frozenset[str]
     oldest: datetime | None
 
 
@@ -41,20 +41,20 @@ async def read_horizon(client: OrbitClient) -> Horizon:
     subscriptions = (await client.list_subscriptions()).subscriptions
     if not subscriptions:
         raise RepairRefused("Orbit has no subscription for these credentials; use those of `receiver consume`")
-    given: set[str] = set()
+    leased_or_expired: set[str] = set()
     pending: list[DeliveryRecord] = []
     oldest: list[DeliveryRecord] = []
     for subscription_id in (one.subscription_id for one in subscriptions):
         first, first_pending, leased, expired = await asyncio.gather(
             client.list_deliveries(subscription_id, limit=1),
             client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
-            deliveries_in(client, subscription_id, DeliveryState.LEASED),
-            deliveries_in(client, subscription_id, DeliveryState.EXPIRED),
+            list_deliveries_in_state(client, subscription_id, DeliveryState.LEASED),
+            list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED),
         )
         oldest += first.deliveries
         pending += first_pending.deliveries
-        given.update(one.event_id for one in (*leased, *expired))
-    return Horizon(pending=_earliest(pending), given=frozenset(given), oldest=_earliest(oldest))
+        leased_or_expired.update(one.event_id for one in (*leased, *expired))
+    return Horizon(pending=_earliest(pending), leased_or_expired=frozenset(leased_or_expired), oldest=_earliest(oldest))
 
 
 def settled_until(status: RemovalStatus) -> datetime:
@@ -63,9 +63,9 @@ def settled_until(status: RemovalStatus) -> datetime:
     A receiver refuses a delivery of such an age as a duplicate. So the time stays behind a result that waits for a
     repair, however many later tasks are removed, and behind transactions that Orbit has yet to commit.
     """
-    deliverable = parse_time(status.open_since or status.now, "open_since") - MARGIN
+    deliverable = parse_time(status.open_since or status.now, "open_since") - CLOCK_MARGIN
     return min(deliverable, parse_time(status.removed_until or status.now, "removed_until"))
 
 
 def _earliest(deliveries: list[DeliveryRecord]) -> datetime | None:
-    return min((parse_time(one.created_at, "created_at") - MARGIN for one in deliveries), default=None)
+    return min((parse_time(one.created_at, "created_at") - CLOCK_MARGIN for one in deliveries), default=None)

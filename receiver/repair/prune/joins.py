@@ -20,23 +20,23 @@ from receiver.records.joins import pruning
 from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
-from receiver.repair.prune.chords import Chord, beyond_repair
-from receiver.repair.prune.removal import BATCH
-from receiver.repair.prune.steps import Cleanup, can_run, outbox_batches, paced
+from receiver.repair.prune.chords import IncompleteChord, find_abandoned_chords
+from receiver.repair.prune.common import Cleanup, can_still_run, run_paced, split_outbox_entries
+from receiver.repair.prune.removal import BATCH_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
 
     from receiver.repair.prune.removal import Cutoffs
 
-PAGE: Final = 500
+PAGE_SIZE: Final = 500
 MEMBERS_AT_ONCE: Final = 500
 
 
 _log: Final = get_logger(__name__)
 
 
-class Joins(Cleanup):
+class JoinCleanup(Cleanup):
     """Without the tables, there is nothing to remove."""
 
     async def exist(self) -> bool:
@@ -59,17 +59,17 @@ class Joins(Cleanup):
             if not cutoffs.is_due(join.view_state, join.view_at):
                 return False
         # `receiver prune` deletes the row of a failed task even if a person can still retry that.
-        return join.view_state == SUCCEEDED or join.key is None or not await can_run(self._client, join.key)
+        return join.view_state == SUCCEEDED or join.key is None or not await can_still_run(self._client, join.key)
 
     async def remove_broken_chords(self, before: datetime) -> None:
         """Remove the chords that have stood still since this time, and that nobody can repair. It reads the outbox."""
         async for page in self._old(OPEN_JOIN_STATES, before):
             chords = {
-                Chord(one.id.removeprefix(CHORD_PREFIX), one.key, one.changed_at): one
+                IncompleteChord(one.id.removeprefix(CHORD_PREFIX), one.key, one.changed_at): one
                 for one in page
                 if one.is_open_chord
             }
-            broken = await beyond_repair(self._rows, await self._outbox.names() or [""], chords)
+            broken = await find_abandoned_chords(self._rows, await self._outbox.names() or [""], chords)
             await self._remove([chords[chord] for chord in broken])
 
     async def remove_rows_without_chords(self, before: datetime) -> None:
@@ -82,20 +82,24 @@ class Joins(Cleanup):
             ) is None:
                 return
             waiting = {key for (key,) in rows}
-            for entries in await outbox_batches(self._rows, [one for one in old if one.key not in waiting]):
-                if await paced(self._commit(partial(remove_entries, entries))):
+            for entries in await split_outbox_entries(self._rows, [one for one in old if one.key not in waiting]):
+                if await run_paced(self._commit(partial(remove_entries, entries))):
                     _log.warning("chords given up", keys=", ".join(one.key for one in entries))
 
     async def _old(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
         if not await self.exist():
             return
         fetch = partial(
-            self._rows.fetch, pruning.SELECT_OLD, names=await self._outbox.names() or [""], before=before, most=PAGE
+            self._rows.fetch,
+            pruning.SELECT_OLD,
+            names=await self._outbox.names() or [""],
+            before=before,
+            most=PAGE_SIZE,
         )
         for state in states:
             async for page in keyset_pages(partial(fetch, state=state.value), at=LONG_AGO, after=""):
                 yield [pruning.OldJoin._make(row) for row in page]
 
     async def _remove(self, joins: Sequence[pruning.OldJoin]) -> None:
-        for start in range(0, len(joins), BATCH):
-            await self._repeat(partial(pruning.delete, joins[start : start + BATCH], MEMBERS_AT_ONCE))
+        for start in range(0, len(joins), BATCH_SIZE):
+            await self._repeat(partial(pruning.delete, joins[start : start + BATCH_SIZE], MEMBERS_AT_ONCE))

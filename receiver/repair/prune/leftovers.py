@@ -17,8 +17,8 @@ from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_
 from receiver.records.bodies import pruning as bodies
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.revocations import statements as revocations
-from receiver.repair.prune.removal import BATCH, batches
-from receiver.repair.prune.steps import Cleanup, can_run, paced
+from receiver.repair.prune.common import Cleanup, can_still_run, run_paced
+from receiver.repair.prune.removal import BATCH_SIZE, split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -26,22 +26,22 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.records.outbox.rows import Entry
 
-PAGE: Final = 500
+PAGE_SIZE: Final = 500
 REVOCATION_REACH: Final = timedelta(days=30)
 """A revocation can be meant for a task that is sent this much later, such as a step of a chain."""
 
 
-class Leftovers(Cleanup):
+class LeftoverCleanup(Cleanup):
     """Removes the rows that belong to no task any more."""
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
         async for body in self._bodies(LONG_AGO, before):
             # A person's retry has the same reference, but no row in the outbox.
-            if not body.in_outbox and not await can_run(self._client, body.key):
+            if not body.in_outbox and not await can_still_run(self._client, body.key):
                 await self._remove_body(body)
 
-    async def date_bodies(self) -> None:
+    async def start_aging_bodies(self) -> None:
         """Let a message that was written before its task begin to age, once that task is in the outbox.
 
         Until then, its time is far ahead; see `receiver.celery.messages.large.with_delayed_pruning`. Call this before rows leave
@@ -49,20 +49,20 @@ class Leftovers(Cleanup):
         """
         async for body in self._bodies(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
             if body.in_outbox:
-                await paced(self._commit(partial(bodies.reset_age, body)))
+                await run_paced(self._commit(partial(bodies.reset_age, body)))
 
     async def _bodies(self, since: datetime, before: datetime) -> AsyncIterator[bodies.OldBody]:
-        fetch = partial(self._rows.fetch_if_migrated, bodies.SELECT_OLD, before=before, most=PAGE)
+        fetch = partial(self._rows.fetch_if_migrated, bodies.SELECT_OLD, before=before, most=PAGE_SIZE)
         async for rows in keyset_pages(fetch, at=since, after=""):
             for body in map(bodies.OldBody._make, rows):
                 yield body
 
     async def _remove_body(self, body: bodies.OldBody) -> None:
         """A message can be too large for one transaction. Its first part goes last, because a pass finds it by that."""
-        for parts in batches(
+        for parts in split_into_batches(
             (part, size) for part, size in await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
         ):
-            if not await paced(self._commit(partial(bodies.delete_parts, body, parts))):
+            if not await run_paced(self._commit(partial(bodies.delete_parts, body, parts))):
                 return
 
     async def remove_revocations(self, before: datetime) -> None:
@@ -98,11 +98,11 @@ class Leftovers(Cleanup):
 
 
 async def _delete_revocations(before: datetime, queues: list[str], tx: Transaction) -> int:
-    rows = await tx.fetch(revocations.LOCK_OLD, {"before": before, "queues": queues, "most": PAGE})
+    rows = await tx.fetch(revocations.LOCK_OLD, {"before": before, "queues": queues, "most": PAGE_SIZE})
     return await execute_each(tx, revocations.DELETE, rows)
 
 
 async def _delete_control_messages(tx: Transaction) -> int:
-    rows = await tx.fetch(control.LOCK_TO_DELETE, {"most": BATCH})
-    slots = next(batches((slot, size) for slot, size in rows), [])
+    rows = await tx.fetch(control.LOCK_TO_DELETE, {"most": BATCH_SIZE})
+    slots = next(split_into_batches((slot, size) for slot, size in rows), [])
     return await execute_each(tx, control.DELETE, [(slot,) for slot in slots])

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from receiver.records import old_messages
 from receiver.records.access import LONG_AGO, Rows, execute_each
 from receiver.records.state import CALL_S
-from receiver.repair.prune.steps import paced
+from receiver.repair.prune.common import run_paced
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.repair.prune.steps import Commit
+    from receiver.repair.prune.common import Commit
 
-BATCH: Final = 200
+BATCH_SIZE: Final = 200
 """Even with the longest keys, a transaction then writes about half a megabyte into the binary log."""
 COUNTED_AT_ONCE: Final = 50_000
 
@@ -49,7 +49,7 @@ class OldMessages:
     async def remove(self, commit: Commit) -> int:
         """Delete those that are not locked, and return their number."""
         count, since, before = 0, LONG_AGO, await self._cutoff()
-        while times := await paced(commit(partial(_delete_batch, since, before))):
+        while times := await run_paced(commit(partial(_delete_batch, since, before))):
             count, since = count + len(times), times[-1]
         return count
 
@@ -64,6 +64,6 @@ class OldMessages:
 
 async def _delete_batch(since: datetime, before: datetime, tx: Transaction) -> list[datetime]:
     """Return the times of the deleted rows, in order."""
-    rows = await tx.fetch(old_messages.LOCK, {"since": since, "before": before, "most": BATCH})
+    rows = await tx.fetch(old_messages.LOCK, {"since": since, "before": before, "most": BATCH_SIZE})
     await execute_each(tx, old_messages.DELETE, rows)
     return [received_at for _, _, received_at in rows]

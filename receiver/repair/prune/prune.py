@@ -23,9 +23,9 @@ from receiver.records.access import Rows, again
 from receiver.records.body import Body, body_of, without_result
 from receiver.records.queries import SIZES
 from receiver.repair import RepairRefused
-from receiver.repair.prune.awaited import Awaited
-from receiver.repair.prune.removal import batches
-from receiver.repair.prune.tasks import delete, describe, lock_removable
+from receiver.repair.prune.dependencies import Dependencies
+from receiver.repair.prune.removal import split_into_batches
+from receiver.repair.prune.tasks import delete_rows, describe_events, lock_removable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -35,25 +35,25 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Asked, Transaction
 
-PAGE: Final = 1000
+PAGE_SIZE: Final = 1000
 
 _TIMES: Final = LaneTimes(statement_s=60.0)
 _TRIES: Final = 10
-_PAUSE_S: Final = 1.0
+_MAX_PAUSE_S: Final = 1.0
 
 _LOCK: Final = Statement("SELECT GET_LOCK(CONCAT('receiver-prune-', LEFT(SHA2(DATABASE(), 256), 32)), 0)")
 
 
-class Pruned(NamedTuple):
+class PruneCounts(NamedTuple):
     """What was removed, or would be: the number of events and of views, and by how much the texts are shorter."""
 
     events: int = 0
     saved_bytes: int = 0
     views: int = 0
 
-    def plus(self, other: Pruned) -> Pruned:
+    def plus(self, other: PruneCounts) -> PruneCounts:
         """Return the sum."""
-        return Pruned(*(one + another for one, another in zip(self, other, strict=True)))
+        return PruneCounts(*(one + another for one, another in zip(self, other, strict=True)))
 
 
 class Pruner:
@@ -79,7 +79,7 @@ class Pruner:
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = Rows(self._lane, self._scope, _TIMES.statement_s, _TRIES)
-        self._awaited = Awaited(self._state, queue_id)
+        self._awaited = Dependencies(self._state, queue_id)
         self._progress = progress
         self._quarantine = False  # an older receiver has no table for refused events
 
@@ -89,7 +89,7 @@ class Pruner:
     async def __aexit__(self, *_: object) -> None:
         await asyncio.gather(self._lane.close(), self._state.close())
 
-    async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
+    async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
         found = await self._rows.now() - older_than
         return found if horizon is None else min(found, horizon.replace(tzinfo=None))
@@ -98,16 +98,16 @@ class Pruner:
         """Return whether the database has any events of this consumer and queue."""
         return bool(await self._rows.fetch(event_sql.ANY))
 
-    async def results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> Pruned:
+    async def prune_results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> PruneCounts:
         """Remove the results of events that were stored before this time, except the events in `without`."""
-        pruned = Pruned()
+        pruned = PruneCounts()
         async for event_ids in self._batches(before, without, every=False):
             work = partial(self._shorten, event_ids=event_ids, dry_run=dry_run)
             pruned = pruned.plus(await self._run(work, dry_run=dry_run))
         return pruned
 
-    async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> Pruned:
-        done = Pruned()
+    async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
+        done = PruneCounts()
         writes: list[Asked] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
             # A text that was changed stays as it is, so that `receiver verify` still finds it.
@@ -115,22 +115,22 @@ class Pruner:
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
                 writes.append((event_sql.SHORTEN, {**key, "event": shorter}))
-                done = done.plus(Pruned(1, len(text.encode()) - len(shorter.encode())))
+                done = done.plus(PruneCounts(1, len(text.encode()) - len(shorter.encode())))
         if writes and not dry_run:
             await tx.together(*writes)
         return done
 
-    async def tasks(self, before: datetime, *, dry_run: bool) -> Pruned:
+    async def prune_tasks(self, before: datetime, *, dry_run: bool) -> PruneCounts:
         """Remove all rows of tasks that have not changed since this time. The account needs the privilege DELETE.
 
         A task's last event can only go after its others, so passes repeat until one removes nothing. With `dry_run`,
         only the first pass is counted.
         """
-        pruned = Pruned()
+        pruned = PruneCounts()
         self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
         self._has_state = await again(partial(state.usable, self._state), _TRIES) is None
         while True:
-            found = Pruned()
+            found = PruneCounts()
             async for event_ids in self._batches(before, (), every=True):
                 work = partial(self._remove, event_ids=event_ids, before=before, dry_run=dry_run)
                 found = found.plus(await self._run(work, dry_run=dry_run))
@@ -138,40 +138,40 @@ class Pruner:
             if dry_run or not found.events:
                 return pruned
 
-    async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> Pruned:
+    async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> PruneCounts:
         removal, newest, *_ = await lock_removable(tx, self._scope, event_ids, before, has_quarantine=self._quarantine)
         if not dry_run:
             if newest is not None and self._has_state:
                 # The time of the prune commits first, so a replay never takes the removed events for lost ones.
                 note = partial(state.note_pruned, scope=self._scope, until=newest)
                 await self._state.run(note, budget_s=_TIMES.statement_s)
-            await delete(tx, self._scope, removal, has_quarantine=self._quarantine)
-        return Pruned(len(removal.events), 0, len(removal.views))
+            await delete_rows(tx, self._scope, removal, has_quarantine=self._quarantine)
+        return PruneCounts(len(removal.events), 0, len(removal.views))
 
     async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
         """Yield the ids of old events, in batches for one transaction each.
 
         With `every`, also of those without a result.
         """
-        async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
+        async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE_SIZE, before=before, all=every):
             sizes = {one: size for one, size in rows if size is not None and one not in without}
             if every:  # the view goes too, and has the whole result even if the event has lost it
-                events = await describe(self._rows, list(sizes), has_quarantine=self._quarantine)
+                events = await describe_events(self._rows, list(sizes), has_quarantine=self._quarantine)
                 sizes |= {one.event_id: one.size for one in events}
-                for one in await self._awaited.events(events):
+                for one in await self._awaited.needed_events(events):
                     del sizes[one.event_id]
-            for batch in batches(sizes.items()):
+            for batch in split_into_batches(sizes.items()):
                 yield batch
             self._progress(len(rows))
 
-    async def _run(self, work: Callable[[Transaction], Awaitable[Pruned]], *, dry_run: bool) -> Pruned:
-        async def locked(tx: Transaction) -> Pruned:
+    async def _run(self, work: Callable[[Transaction], Awaitable[PruneCounts]], *, dry_run: bool) -> PruneCounts:
+        async def locked(tx: Transaction) -> PruneCounts:
             if await tx.fetch(_LOCK) != [(1,)]:
                 raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")
             return await work(tx)
 
         begun = time.monotonic()
         begin = self._lane.read if dry_run else self._lane.run
-        done: Pruned = await again(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
-        await asyncio.sleep(min(time.monotonic() - begun, _PAUSE_S))
+        done: PruneCounts = await again(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
+        await asyncio.sleep(min(time.monotonic() - begun, _MAX_PAUSE_S))
         return done

@@ -26,10 +26,10 @@ from receiver.records import histories, quarantine, view_sql
 from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
 from receiver.records.histories import PAGE, Writer
 from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.repair.prune.removal import batches
-from receiver.repair.prune.steps import Cleanup, can_run, paced
+from receiver.repair.prune.common import Cleanup, can_still_run, run_paced
+from receiver.repair.prune.removal import split_into_batches
 from receiver.restore.deliveries import events_in_orbit
-from receiver.restore.gone import Gone
+from receiver.restore.permanent_loss import PermanentLosses
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterable, Sequence
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.records.access import Rows
+    from receiver.repair.prune.common import Commit
     from receiver.repair.prune.removal import Cutoffs
-    from receiver.repair.prune.steps import Commit
 
 RELAYED_WITHIN: Final = timedelta(minutes=1)
 """A successor is usually submitted this soon after the end of the run before it."""
@@ -68,7 +68,7 @@ async def keys_with_receipts(rows: Rows, keys: Collection[str]) -> dict[str, str
     return {key: history for key, history in history_of.items() if history in found}
 
 
-class Receipts(Cleanup):
+class ReceiptCleanup(Cleanup):
     """One pass, which comes before any outbox rows or views are removed."""
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit, cutoffs: Cutoffs) -> None:
@@ -76,7 +76,7 @@ class Receipts(Cleanup):
         self._cutoffs = cutoffs
         self._successors: dict[bool, dict[str, set[str]]] = {}
 
-    async def are_hidden(self) -> bool:
+    async def is_table_hidden(self) -> bool:
         """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
         try:
             await if_migrated(self._rows.fetch(histories.ANY), or_denied=False)
@@ -91,11 +91,11 @@ class Receipts(Cleanup):
         before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
-            over = await paced(self._over_among([Writer._make(row) for row in page], thorough=False))
+            over = await run_paced(self._over_among([Writer._make(row) for row in page], thorough=False))
             # No task writes these rows any more, so no transaction of the application can meet our locks.
             while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in over]):
-                for batch in batches((columns, size) for *columns, size in rows):
-                    await paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
+                for batch in split_into_batches((columns, size) for *columns, size in rows):
+                    await run_paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
 
     async def _over_among(self, writers: Sequence[Writer], *, thorough: bool) -> list[Writer]:
         """Return the writers whose whole histories are over.
@@ -122,7 +122,7 @@ class Receipts(Cleanup):
         task_keys = {writer.task_key for writer in writers}
         history_of = {key: task_key for task_key in task_keys for key in (task_key, *successors.get(task_key, ()))}
         sent: dict[str, list[_Run]] = defaultdict(list)
-        for keys in batches((key, 0) for key in history_of):
+        for keys in split_into_batches((key, 0) for key in history_of):
             for row in await self._outbox.keyed(*keys):
                 if row.queue in {self._queue_id, NO_QUEUE}:
                     sent[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
@@ -136,7 +136,7 @@ class Receipts(Cleanup):
         if thorough not in self._successors:
             found: dict[str, set[str]] = defaultdict(set)
             async for keys in self._derived_keys(thorough=thorough):
-                for key, history in (await paced(keys_with_receipts(self._rows, keys))).items():
+                for key, history in (await run_paced(keys_with_receipts(self._rows, keys))).items():
                     if key != history:
                         found[history].add(key)
             self._successors[thorough] = found
@@ -156,7 +156,7 @@ class Receipts(Cleanup):
     async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
         """If several names of the receiver have stored a task's result, the latest counts."""
         names, found = await self._outbox.names(), {}
-        for task_ids in batches((task_id, 0) for task_id in {run.task_id for run in runs}):
+        for task_ids in split_into_batches((task_id, 0) for task_id in {run.task_id for run in runs}):
             for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
                 found[task_id] = view_sql.Outcome(*columns)
         return found
@@ -183,7 +183,7 @@ class Receipts(Cleanup):
         if outcome.stored_at >= self._cutoffs.finished or (is_in_orbit and not has_succeeded):
             return False
         # Orbit removes a success last of all tasks with its key, so the usual case needs no further request.
-        return (has_succeeded and not is_in_orbit) or not await can_run(self._client, run.key)
+        return (has_succeeded and not is_in_orbit) or not await can_still_run(self._client, run.key)
 
     async def _is_removed_without_result(self, run: _Run) -> bool:
         """A result that waits in Orbit or in the quarantine can hold a successor, even if it is a success."""
@@ -196,6 +196,8 @@ class Receipts(Cleanup):
     async def _removed_until(self) -> datetime:
         """Any subscription tells it. `get_removal` would need a permission that `receiver prune` does not have."""
         for subscription in (await self._client.list_subscriptions()).subscriptions:
-            if until := await Gone(self._client, self._rows.lane, {}, subscription.subscription_id).removed_until():
+            if until := await PermanentLosses(
+                self._client, self._rows.lane, {}, subscription.subscription_id
+            ).removed_until():
                 return parse_time(until, "removed_until").replace(tzinfo=None)
         return LONG_AGO

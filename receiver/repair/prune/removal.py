@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime
 
-BATCH: Final = 100
+BATCH_SIZE: Final = 100
 BATCH_BYTES: Final = 1024 * 1024
 """A transaction prunes at most BATCH things and BATCH_BYTES of text. A larger one gets a transaction of its own."""
 
@@ -55,12 +55,12 @@ class Removal(NamedTuple):
     counts: dict[str, int]
 
 
-def batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
+def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
     """Divide things, each given with its size, into the lists for one transaction each."""
     batch: list[T] = []
     size_bytes = 0
     for one, length in sizes:
-        if batch and (len(batch) == BATCH or size_bytes + length > BATCH_BYTES):
+        if batch and (len(batch) == BATCH_SIZE or size_bytes + length > BATCH_BYTES):
             yield batch
             batch, size_bytes = [], 0
         batch.append(one)
@@ -69,7 +69,7 @@ def batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
         yield batch
 
 
-def originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
+def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
     """Return the tasks in their order, but each after those that it repeats, directly or not."""
     ordered: dict[str, None] = {}
     for task_id in task_ids:
@@ -81,7 +81,7 @@ def originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> lis
 
 
 def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_of: Mapping[str, str]) -> set[str]:
-    """Add the retries of the tasks that stay, so that none outlasts its retry. `task_ids` are `originals_first`."""
+    """Add the retries of the tasks that stay, so that none outlasts its retry. `task_ids` are `sort_originals_first`."""
     found = set(staying)
     for task_id in task_ids:
         if retry_of.get(task_id) in found:
@@ -89,7 +89,7 @@ def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_
     return found
 
 
-def removable(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
+def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
     """Return which of these old events and their views can be deleted now. `views` has the views by task id."""
     removal = Removal([], [], {})
     last: list[OldEvent] = []

@@ -28,15 +28,15 @@ from receiver.records import state
 from receiver.records.access import Rows, if_migrated
 from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
-from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.common import run_paced
+from receiver.repair.prune.dependencies import Dependencies
 from receiver.repair.prune.expiry import remove_expired
-from receiver.repair.prune.joins import Joins
-from receiver.repair.prune.leftovers import Leftovers
+from receiver.repair.prune.joins import JoinCleanup
+from receiver.repair.prune.leftovers import LeftoverCleanup
 from receiver.repair.prune.messages import OldMessages
-from receiver.repair.prune.needs import advice_to_grant
-from receiver.repair.prune.receipts import Receipts, may_write_receipts
+from receiver.repair.prune.receipts import ReceiptCleanup, may_write_receipts
 from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.steps import paced
+from receiver.repair.prune.requirements import advice_to_grant
 from receiver.repair.prune.sweep import Sweep
 from receiver.restore.loss import LossCheck
 
@@ -50,9 +50,9 @@ if TYPE_CHECKING:
     from receiver.config.retention import Retention
     from receiver.settings import ConsumeSettings
 
-EVERY: Final = timedelta(minutes=5)
+PASS_INTERVAL: Final = timedelta(minutes=5)
 """The time between passes, unless the retention itself is shorter."""
-FIRST_WITHIN_S: Final = 5.0
+FIRST_PASS_WITHIN_S: Final = 5.0
 """The first pass comes soon, so that frequent restarts do not prevent it."""
 THOROUGH_EVERY_S: Final = 3600.0
 """Only a thorough pass looks at events that have waited for long, and at rows of the outbox without a result, because
@@ -63,7 +63,7 @@ T = TypeVar("T")
 _log: Final = get_logger(__name__)
 
 
-async def _failure_of(work: Awaitable[None]) -> str | None:
+async def _run_and_explain_failure(work: Awaitable[None]) -> str | None:
     """Await a pass, and return why it has failed, or None."""
     try:
         await work
@@ -74,7 +74,7 @@ async def _failure_of(work: Awaitable[None]) -> str | None:
     return None
 
 
-class Remover:
+class RetentionJob:
     """Applies a retention. `check_fence` raises while a backup is being loaded."""
 
     def __init__(
@@ -98,19 +98,19 @@ class Remover:
 
     async def run(self, retention: Retention | None) -> Never:
         """Make passes until this is cancelled."""
-        every_s = min(EVERY, retention.finished if retention else EVERY).total_seconds()
-        await asyncio.sleep(min(every_s, FIRST_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
+        every_s = min(PASS_INTERVAL, retention.finished if retention else PASS_INTERVAL).total_seconds()
+        await asyncio.sleep(min(every_s, FIRST_PASS_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
         tasks_failed = results_failed = messages_failed = False
         while True:
-            reason = await _failure_of(self.run_once(retention)) if retention else None
+            reason = await _run_and_explain_failure(self.run_once(retention)) if retention else None
             if reason is not None and not tasks_failed:
                 _log.warning("old tasks not removed", reason=reason)
             tasks_failed = reason is not None
-            reason = await _failure_of(self.expire())
+            reason = await _run_and_explain_failure(self.expire())
             if reason is not None and not results_failed:
                 _log.warning("expired results not removed", reason=reason)
             results_failed = reason is not None
-            reason = await _failure_of(self.remove_messages())
+            reason = await _run_and_explain_failure(self.remove_messages())
             if reason is not None and not messages_failed:
                 _log.warning("old messages not removed", reason=reason)
             messages_failed = reason is not None
@@ -151,7 +151,7 @@ class Remover:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
         # Orbit's time is read first, so the checks below cover every task that had ended by then.
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
-        if await self._check.missing():
+        if await self._check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
         now = await self._rows.now()
         cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
@@ -164,10 +164,10 @@ class Remover:
         may_delete_receipts = await self._remove_receipts(cutoffs)
         sweep = Sweep(self._client, self._lanes, self._commit, self._settings, cutoffs)
         thorough = time.monotonic() >= self._thorough_at
-        joins = Joins(self._client, self._lanes, self._commit)
-        leftovers = Leftovers(self._client, self._lanes, self._commit)
+        joins = JoinCleanup(self._client, self._lanes, self._commit)
+        leftovers = LeftoverCleanup(self._client, self._lanes, self._commit)
         await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
-        await leftovers.date_bodies()
+        await leftovers.start_aging_bodies()
         for name in self._names:
             await sweep.inbox(name, thorough=thorough)
             await sweep.quarantine(name)
@@ -187,9 +187,9 @@ class Remover:
 
     async def _remove_receipts(self, cutoffs: Cutoffs) -> bool:
         """Return False if some are due and the account may not delete them. Tasks without receipts can still go."""
-        receipts = Receipts(self._client, self._lanes, self._commit, cutoffs)
+        receipts = ReceiptCleanup(self._client, self._lanes, self._commit, cutoffs)
         # Any key could have receipts. If it were freed, the next task with that key would skip its steps.
-        if may_write_receipts() and await receipts.are_hidden():
+        if may_write_receipts() and await receipts.is_table_hidden():
             advice = await advice_to_grant(self._lanes, "SELECT, DELETE")
             raise RepairRefused(f"the account lacks SELECT on receiver_receipts; {advice}")
         try:
@@ -204,7 +204,7 @@ class Remover:
         """Orbit also keeps the failures that hold other tasks, so that a person can retry them, if there is room."""
         in_doubt = await self._keys_in_doubt(cutoffs)
         room = KEEP_MAX - len(in_doubt)
-        holding = await Awaited(self._lanes, self._queue_id).holding(room + 1)
+        holding = await Dependencies(self._lanes, self._queue_id).find_blocking_failures(room + 1)
         if len(holding) > room and self._keeps_all:
             _log.warning("not all failed tasks are kept for the tasks that wait for them", kept=room)
         self._keeps_all = len(holding) <= room
@@ -225,7 +225,7 @@ class Remover:
         count = 0
         while True:
             await self._lanes.read(self._check_fence, budget_s=state.CALL_S)
-            answer = await paced(self._client.remove_tasks(self._queue_id, request))
+            answer = await run_paced(self._client.remove_tasks(self._queue_id, request))
             count += answer.removed
             if answer.next is UNSET:
                 return count

@@ -20,14 +20,14 @@ from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.quarantine import State as EntryState
 from receiver.repair.prune import tasks
-from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.common import Cleanup, run_paced, split_outbox_entries
+from receiver.repair.prune.dependencies import Dependencies
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.receipts import keys_with_receipts
-from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
-from receiver.repair.prune.steps import Cleanup, outbox_batches, paced
+from receiver.repair.prune.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
 from receiver.restore.deliveries import events_in_orbit
-from receiver.restore.gone import Gone
-from receiver.restore.lost_tasks import removed_tasks
+from receiver.restore.lost_tasks import find_removed_tasks
+from receiver.restore.permanent_loss import PermanentLosses
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -35,26 +35,26 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
+    from receiver.repair.prune.common import Commit
     from receiver.repair.prune.removal import Cutoffs
-    from receiver.repair.prune.steps import Commit
     from receiver.settings import ConsumeSettings
 
-PAGE: Final = 500
+PAGE_SIZE: Final = 500
 OVERLAP: Final = timedelta(minutes=1)
 """A row gets its time before its COMMIT, so the next pass begins this much before the end of the last."""
 LOOK_BACK: Final = timedelta(hours=1)
 """What has been due for longer than this, and still waits, is only read again by a thorough pass."""
 
-_POSITION: Final = "retention_position"
+_POSITION_NAME: Final = "retention_position"
 _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
 """The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
 
 T = TypeVar("T")
 
 
-async def _events_of(rows: Rows, task_id: str) -> list[str]:
-    return [one for (one,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
+async def _event_ids_of_task(rows: Rows, task_id: str) -> list[str]:
+    return [one for (one,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH_SIZE)]
 
 
 class Sweep(Cleanup):
@@ -68,8 +68,8 @@ class Sweep(Cleanup):
         self._scope = settings.scope
         self._in_orbit = partial(events_in_orbit, client, settings.subscription_id)
         self._cutoffs = cutoffs
-        self._awaited = Awaited(lanes, self._queue_id)
-        self._gone = Gone(client, lanes, settings.scope, settings.subscription_id)
+        self._awaited = Dependencies(lanes, self._queue_id)
+        self._gone = PermanentLosses(client, lanes, settings.scope, settings.subscription_id)
         self._losses_noted = False
         self.views = 0
 
@@ -84,28 +84,28 @@ class Sweep(Cleanup):
         await self._events_between(scope, LONG_AGO, cutoffs.failed)
         if cutoffs.failed == cutoffs.finished:
             return
-        stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION), budget_s=state.CALL_S)
-        position = parse_time(stored, _POSITION).replace(tzinfo=None) if stored else LONG_AGO
+        stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION_NAME), budget_s=state.CALL_S)
+        position = parse_time(stored, _POSITION_NAME).replace(tzinfo=None) if stored else LONG_AGO
         since, recent = max(position, cutoffs.failed), cutoffs.finished - LOOK_BACK
         if since < recent and not thorough:
             await self._events_between(scope, recent, cutoffs.finished)
             return
         held = await self._events_between(scope, since, cutoffs.finished)
         reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
-        await self._commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
+        await self._commit(partial(state.write, scope=scope, name=_POSITION_NAME, value=reached))
 
     async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
         """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
         rows = Rows(self._lanes, scope, state.CALL_S)
         held: datetime | None = None
-        fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE)
+        fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE_SIZE)
         async for found in keyset_pages(fetch, at=since, after=""):
             page = [Stored(*row) for row in found]
-            waiting = await paced(self._remove_among(rows, page))
+            waiting = await run_paced(self._remove_among(rows, page))
             if waiting and held is None:
                 held = waiting[0].accepted_at
             # Orbit keeps everything, as for a paused subscription, so asking for the later events would be in vain.
-            if len(waiting) == PAGE and page[-1].accepted_at > await self._removed_until():
+            if len(waiting) == PAGE_SIZE and page[-1].accepted_at > await self._removed_until():
                 break
         return held
 
@@ -121,41 +121,43 @@ class Sweep(Cleanup):
         # A task that needed a review has an earlier event, which an earlier pass had to leave.
         several = {view.task_id for view in views if view.applied_events > 1}
         for task_id in several.intersection(task_ids[one] for one in gone):
-            gone += await _events_of(rows, task_id)
+            gone += await _event_ids_of_task(rows, task_id)
         left = await self._remove_histories(rows, await self._with_originals(rows, gone))
         waiting = [one for one in due if one.event_id in kept or task_ids[one.event_id] in left]
         # Orbit keeps an open review however much else it removes, and each pass reads such old events anyway.
         reviews = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
         return [one for one in waiting if task_ids[one.event_id] not in reviews]
 
-    async def _with_originals(self, rows: Rows, event_ids: list[str]) -> dict[str, list[tasks.Described]]:
+    async def _with_originals(self, rows: Rows, event_ids: list[str]) -> dict[str, list[tasks.EventInfo]]:
         """Return these events by task, and those of the tasks that they repeat, if Orbit has removed them too.
 
         So a failure or a review goes with its retry, although it would not be due by itself.
         """
-        found: dict[str, list[tasks.Described]] = defaultdict(list)
-        while events := await tasks.describe(rows, event_ids, has_quarantine=True):
+        found: dict[str, list[tasks.EventInfo]] = defaultdict(list)
+        while events := await tasks.describe_events(rows, event_ids, has_quarantine=True):
             for event in events:
                 found[event.task_id].append(event)
             event_ids = []
             for original in {one.retry_of for one in events if one.retry_of}.difference(found):
-                own = await _events_of(rows, original)
+                own = await _event_ids_of_task(rows, original)
                 if not await self._in_orbit(own):
                     event_ids += own
         return dict(found)
 
-    async def _remove_histories(self, rows: Rows, events: Mapping[str, Sequence[tasks.Described]]) -> set[str]:
+    async def _remove_histories(self, rows: Rows, events: Mapping[str, Sequence[tasks.EventInfo]]) -> set[str]:
         """Remove these tasks, given with their events, each before its retries. Return those that are left."""
         retry_of = {task_id: one.retry_of for task_id, own in events.items() for one in own if one.retry_of}
         keys = {task_id: one.key for task_id, own in events.items() for one in own if one.key}
-        left = {one.task_id for one in await self._awaited.events([one for own in events.values() for one in own])}
+        left = {
+            one.task_id for one in await self._awaited.needed_events([one for own in events.values() for one in own])
+        }
         request_sizes = await outbox.sizes(rows, keys.values())
         sizes = (
             (task_id, sum(one.size for one in events[task_id]) + request_sizes[keys.get(task_id, "")])
-            for task_id in originals_first(events, retry_of)
+            for task_id in sort_originals_first(events, retry_of)
             if task_id in events and task_id not in left
         )
-        for task_ids in batches(sizes):
+        for task_ids in split_into_batches(sizes):
             event_ids = sorted(one.event_id for task_id in task_ids for one in events[task_id])
             removed, staying = await self._change(
                 partial(self._remove_tasks, rows.scope, task_ids, event_ids, retry_of)
@@ -180,22 +182,24 @@ class Sweep(Cleanup):
         with_view = {row[0] for row in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
         staying = with_their_retries(with_view.difference(locked.removal.views) | sent.busy, task_ids, retry_of)
         removal = locked.without(staying)
-        await tasks.delete(tx, scope, removal, has_quarantine=True)
+        await tasks.delete_rows(tx, scope, removal, has_quarantine=True)
         await outbox.delete(tx, [one for one in sent.locked if one.task_id not in staying])
         return len(removal.views), staying
 
     async def quarantine(self, name: str) -> None:
         """Remove discarded events with their outbox rows. They count as failed, whatever state they have in Orbit."""
         scope = {**self._scope, "consumer_name": name}
-        async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH):
+        async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH_SIZE):
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
             staying = await keys_with_receipts(self._rows, [entry.key for entry in page if entry.key])
             gone = [one for one in page if one.event_id not in kept and one.key not in staying]
             rows = Rows(self._lanes, scope, state.CALL_S)
             sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
             request_sizes = await outbox.sizes(rows, [one.key for one in gone if one.key])
-            for entries in batches((one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone):
-                await paced(self._change(partial(self._remove_discarded, scope, entries)))
+            for entries in split_into_batches(
+                (one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone
+            ):
+                await run_paced(self._change(partial(self._remove_discarded, scope, entries)))
             for entry in page:
                 if entry.event_id in kept and entry.state is EntryState.DISCARDED:
                     await self._discard_in_orbit(entry.delivery_id)
@@ -208,7 +212,9 @@ class Sweep(Cleanup):
             if error.code not in _CANNOT_DISCARD:
                 raise
 
-    async def _remove_discarded(self, scope: Mapping[str, str], entries: Sequence[Entry], tx: Transaction) -> None:
+    async def _remove_discarded(
+        self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
+    ) -> None:
         keys, task_ids = [one.key for one in entries if one.key], [one.task_id for one in entries if one.task_id]
         sent = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
         if ids := [one.delivery_id for one in entries if one.task_id not in sent.busy]:
@@ -219,8 +225,8 @@ class Sweep(Cleanup):
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(RowState.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
-            for entries in await outbox_batches(self._rows, await self._awaited.without(page)):
-                await paced(self._commit(partial(remove_entries, entries)))
+            for entries in await split_outbox_entries(self._rows, await self._awaited.removable_entries(page)):
+                await run_paced(self._commit(partial(remove_entries, entries)))
 
     async def unanswered_in_outbox(self) -> None:
         """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit.
@@ -228,10 +234,10 @@ class Sweep(Cleanup):
         Such a row also goes if a task waits for it. That task would wait in silence, whereas a missing key is reported.
         """
         async for page in self._outbox.unanswered(before=self._cutoffs.failed):
-            removed = await removed_tasks(self._client, page, self._gone.removed_until)
+            removed = await find_removed_tasks(self._client, page, self._gone.removed_until)
             staying = await keys_with_receipts(self._rows, [row.key for row in removed])
-            for entries in await outbox_batches(self._rows, [row for row in removed if row.key not in staying]):
-                await paced(self._change(partial(remove_entries, entries)))
+            for entries in await split_outbox_entries(self._rows, [row for row in removed if row.key not in staying]):
+                await run_paced(self._change(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
         until = await self._gone.removed_until()
@@ -240,7 +246,7 @@ class Sweep(Cleanup):
     async def _change(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run `remove` in a transaction that also notes how far retention has come, so that no check reports a loss."""
         if not self._losses_noted:  # afterwards, lost events could not be told from removed ones
-            await self._gone.note()
+            await self._gone.record()
             self._losses_noted = True
         # Only now, after Orbit was asked for the events, because other workers have it remove more meanwhile.
         status = await self._client.get_removal(self._queue_id)

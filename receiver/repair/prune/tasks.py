@@ -11,7 +11,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.records import event_sql, quarantine, view_sql
 from receiver.records.outbox import successors
-from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
+from receiver.repair.prune.removal import OldEvent, OldView, Removal, plan_removal
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from receiver.records.access import Rows
 
 
-class _About(msgspec.Struct):
+class _EventFields(msgspec.Struct):
     task_id: str
     occurred_at: str
     key: str | None = None
     labels: dict[str, str] | None = None
 
 
-_about: Final = msgspec.json.Decoder(_About)
+_event_decoder: Final = msgspec.json.Decoder(_EventFields)
 
 
-class Described(NamedTuple):
+class EventInfo(NamedTuple):
     """A stored event. `size` has the bytes that go with it: its own, and those of its view and in the quarantine."""
 
     event_id: str
@@ -47,7 +47,7 @@ class Described(NamedTuple):
         return {key for key in (self.key, self.resubmitted_key) if key}
 
 
-class Locked(NamedTuple):
+class LockedRemoval(NamedTuple):
     """The rows that can go, with the `occurred_at` of the newest event among them, and the keys of the views' tasks."""
 
     removal: Removal
@@ -64,10 +64,10 @@ class Locked(NamedTuple):
         )
 
 
-async def describe(rows: Rows, event_ids: list[str], *, has_quarantine: bool) -> list[Described]:
+async def describe_events(rows: Rows, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
     """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
     found = [
-        Described(event_id, task_id.decode(errors="replace"), *rest)
+        EventInfo(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
     ]
     others = await rows.fetch(view_sql.SIZES, task_ids=[one.task_id for one in found])
@@ -81,7 +81,7 @@ async def describe(rows: Rows, event_ids: list[str], *, has_quarantine: bool) ->
 
 async def lock_removable(
     tx: Transaction, scope: Mapping[str, str], event_ids: list[str], before: datetime, *, has_quarantine: bool
-) -> Locked:
+) -> LockedRemoval:
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
     A task stays while a refused event of it waits for a person, who must compare that event with the stored ones. It
@@ -94,7 +94,7 @@ async def lock_removable(
     keys: dict[str, tuple[str | None, ...]] = {}
     for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**scope, "event_ids": event_ids}):
         try:
-            about = _about.decode(text)
+            about = _event_decoder.decode(text)
             times[event_id], _ = parse_any_time(about.occurred_at, "occurred_at")
         except (msgspec.MsgspecError, InvalidValue):
             continue  # no receiver has written this
@@ -102,13 +102,13 @@ async def lock_removable(
             events.append(OldEvent(event_id, about.task_id, bool(applied)))
             keys[about.task_id] = about.key, (about.labels or {}).get(successors.LABEL)
     rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys)}) if keys else []
-    removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
+    removal = plan_removal(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
     newest = max((times[one] for one in removal.events), default=None)
     keys_of_views = [key for task_id in removal.views for key in keys[task_id] if key]
-    return Locked(removal, newest, keys_of_views, {one.event_id: one.task_id for one in events})
+    return LockedRemoval(removal, newest, keys_of_views, {one.event_id: one.task_id for one in events})
 
 
-async def delete(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
+async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
     """Delete what `lock_removable` has found.
 
     If a refused event was stored later, its row in the quarantine goes too. Otherwise, the event would seem to wait

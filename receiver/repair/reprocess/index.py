@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 
-class Index:
+class SubjectIndex:
     """The ids and subjects of events, without results. The system removes the file however the process ends."""
 
     def __init__(self) -> None:
@@ -42,7 +42,15 @@ class Index:
         place = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
             "INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?)",
-            (event.event_id, _subject(event), event.task_id, _version(event), event.retry_of, len(event.text), place),
+            (
+                event.event_id,
+                _subject_of(event),
+                event.task_id,
+                _sortable_version(event),
+                event.retry_of,
+                len(event.text),
+                place,
+            ),
         )
 
     def arrange(self, *, by_time: bool) -> None:
@@ -89,23 +97,23 @@ class Index:
         found = self._db.execute(
             "SELECT 1 FROM events WHERE subject <> :subject"
             " AND (task_id = :task AND version > :version OR retry_of = :task)",
-            {"subject": _subject(event), "task": event.task_id, "version": _version(event)},
+            {"subject": _subject_of(event), "task": event.task_id, "version": _sortable_version(event)},
         )
         return found.fetchone() is not None
 
 
-def overtakes(new: Iterable[Event], called: Iterable[Event]) -> bool:
+def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:
     """Whether any `new` event supersedes an event for which the function was `called`.
 
     It does if it has the same subject or task, or belongs to a manual retry of that task.
     """
-    names = {name for event in called for name in (_subject(event), event.task_id)}
-    return any(not names.isdisjoint((_subject(event), event.task_id, event.retry_of)) for event in new)
+    names = {name for event in called for name in (_subject_of(event), event.task_id)}
+    return any(not names.isdisjoint((_subject_of(event), event.task_id, event.retry_of)) for event in new)
 
 
-def _subject(event: Event) -> str:
+def _subject_of(event: Event) -> str:
     return f"key {event.key}" if event.key else f"task {event.task_id}"
 
 
-def _version(event: Event) -> str:
+def _sortable_version(event: Event) -> str:
     return f"{event.task_version:020}"  # SQLite has no unsigned 64-bit numbers

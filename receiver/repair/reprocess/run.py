@@ -29,8 +29,8 @@ from receiver.records import event_sql, state
 from receiver.records.access import NOW, Rows
 from receiver.records.body import Body, body_of
 from receiver.repair import RepairRefused
-from receiver.repair.reprocess.index import overtakes
-from receiver.setup.names import names_of
+from receiver.repair.reprocess.index import any_supersedes
+from receiver.setup.names import read_names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -39,29 +39,29 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from receiver.handler.call import Handler
-    from receiver.repair.reprocess.index import Index
+    from receiver.repair.reprocess.index import SubjectIndex
 
 T = TypeVar("T")
 
 BUDGET_S: Final = 60.0
-_CALLS_S: Final = 0.5
+_MAX_CALLS_S: Final = 0.5
 """Once its calls have taken this long, a transaction takes no further subject, as receivers may wait for its locks."""
-_SUBJECTS: Final = 1000
-_BATCH_SIZE: Final = 4 * 1024 * 1024
-_PAGE: Final = 100
+_MAX_SUBJECTS: Final = 1000
+_BATCH_CHARACTERS: Final = 4 * 1024 * 1024
+_PAGE_SIZE: Final = 100
 _TRIES: Final = 12
 _READ_TRIES: Final = 30
-_INSERT_TAKES: Final = timedelta(seconds=STORE_TIMEOUT_S)
+_MAX_INSERT_TIME: Final = timedelta(seconds=STORE_TIMEOUT_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
-_FURTHER_ON_OCEANBASE: Final = timedelta(seconds=STORE_TIMEOUT_S + 2)
+_OCEANBASE_MARGIN: Final = timedelta(seconds=STORE_TIMEOUT_S + 2)
 """There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds."""
 
 
-class _Overtaken(Exception):
+class _Superseded(Exception):
     """A receiver has stored another event of a subject. Raised in the transaction, so that the lane rolls it back."""
 
 
-class _Stored(NamedTuple):
+class _InboxRow(NamedTuple):
     """A row of the inbox."""
 
     event: Event
@@ -92,14 +92,14 @@ class Position(msgspec.Struct):
         return self.processed + self.stale + self.pruned
 
 
-class Run:
+class ReprocessRun:
     """One named run of a function over the stored events.
 
     Call `begin`, `read_inbox`, and then `step` until the position is finished. These methods raise RepairRefused,
     HandlerFailed and DatabaseError, and are safe to cancel.
     """
 
-    def __init__(self, lane: Lane, index: Index, scope: dict[str, str], name: str, handler: Handler) -> None:
+    def __init__(self, lane: Lane, index: SubjectIndex, scope: dict[str, str], name: str, handler: Handler) -> None:
         self._lane = lane
         self._index = index
         self._scope = scope
@@ -114,16 +114,16 @@ class Run:
 
     async def begin(self) -> Position:
         """Create the run unless it exists."""
-        earlier = (await self._again(partial(names_of, self._lane, self._scope, None))).others
+        earlier = (await self._again(partial(read_names, self._lane, self._scope, None))).others
         self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
 
         async def work(tx: Transaction) -> Position:
             homes = [scope for scope in self._scopes if await state.read(tx, scope, self._name) is not None]
             self._home = homes[-1] if homes else self._scope
             if is_oceanbase(await read_version(tx)):
-                self._further = _FURTHER_ON_OCEANBASE
+                self._further = _OCEANBASE_MARGIN
             ((now,),) = await tx.fetch(NOW)
-            self._begun, self._since = now, now - _INSERT_TAKES
+            self._begun, self._since = now, now - _MAX_INSERT_TIME
             value = msgspec.json.encode(Position(now, by_time=True)).decode()
             await state.setdefault(tx, self._home, self._name, value)
             return await self._lock(tx)
@@ -135,8 +135,8 @@ class Run:
         if not position.by_time:
             self._scopes = [self._home]
         for scope in self._scopes:
-            async for rows in Rows(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE):
-                for one in (_stored(*row) for row in rows):
+            async for rows in Rows(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
+                for one in (_parse_row(*row) for row in rows):
                     self._index.add(one.event, due=one.accepted_at if one.accepted_at <= position.begun else None)
                 progress(len(rows))
         self._index.arrange(by_time=position.by_time)
@@ -158,8 +158,8 @@ class Run:
         # queries then need not go back as far.
         ((now,),) = await tx.fetch(NOW)
         await self._new_events(tx, event_sql.ALL_SINCE)
-        self._since = max(self._begun, now - _INSERT_TAKES)
-        batch = self._index.batch(position.after, self._subjects, _BATCH_SIZE)
+        self._since = max(self._begun, now - _MAX_INSERT_TIME)
+        batch = self._index.batch(position.after, self._subjects, _BATCH_CHARACTERS)
         rows = await self._read(tx, [one for event_ids in batch.values() for one in event_ids])
         called: list[Event] = []
         taken = 0
@@ -167,7 +167,9 @@ class Run:
             history = [rows[one] for one in event_ids if one in rows]
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
             gone = len(event_ids) - len(history)
-            events = [] if gone else [one for one in _to_call(history) if not self._index.continued_elsewhere(one)]
+            events = (
+                [] if gone else [one for one in _events_to_process(history) if not self._index.continued_elsewhere(one)]
+            )
             for event in events:
                 await calls.handle(tx, [event])  # also a batch function, because the order matters
             called += events
@@ -178,31 +180,33 @@ class Run:
             position.stale += len(event_ids) - len(events) - pruned
             position.after = turn
             taken += 1
-            if calls.took_s > _CALLS_S:
+            if calls.took_s > _MAX_CALLS_S:
                 break
-        if called and overtakes(await self._new_events(tx, event_sql.SINCE), called):
-            raise _Overtaken
+        if called and any_supersedes(await self._new_events(tx, event_sql.SINCE), called):
+            raise _Superseded
         position.finished = not batch
         await state.write(tx, self._home, self._name, msgspec.json.encode(position).decode())
-        self._subjects = min(2 * taken + 1, _SUBJECTS)
+        self._subjects = min(2 * taken + 1, _MAX_SUBJECTS)
         return position
 
     async def _new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
         """Find the stored events that the index does not have yet, add them to it, and return them."""
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._further})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
-        for start in range(0, len(event_ids), _PAGE):
-            for one in (await self._read(tx, event_ids[start : start + _PAGE])).values():
+        for start in range(0, len(event_ids), _PAGE_SIZE):
+            for one in (await self._read(tx, event_ids[start : start + _PAGE_SIZE])).values():
                 self._index.add(one.event, due=None)
                 events.append(replace(one.event, text="", result=None))  # so that large results do not add up
         return events
 
-    async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _Stored]:
+    async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _InboxRow]:
         """Return the rows of events. If an event is stored under several receiver names, prefer an applied row."""
-        found: dict[str, _Stored] = {}
+        found: dict[str, _InboxRow] = {}
         for scope in self._scopes:
             if rest := [one for one in event_ids if one not in found or not found[one].applied]:
-                found |= {row[0]: _stored(*row) for row in await tx.fetch(event_sql.READ, {**scope, "event_ids": rest})}
+                found |= {
+                    row[0]: _parse_row(*row) for row in await tx.fetch(event_sql.READ, {**scope, "event_ids": rest})
+                }
         return found
 
     async def _lock(self, tx: Transaction) -> Position:
@@ -218,7 +222,7 @@ class Run:
         while True:
             try:
                 return await call()
-            except _Overtaken:
+            except _Superseded:
                 pass
             except (NotCommitted, CommitUnconfirmed) as error:
                 failures += 1
@@ -228,7 +232,7 @@ class Run:
             self._subjects = max(self._subjects // 2, 1)
 
 
-def _to_call(history: Iterable[_Stored]) -> list[Event]:
+def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
     """Return the events of one subject that the function gets: the applied ones, oldest first.
 
     A pruned event has no result to pass. The events before it are left out too, because their older results would
@@ -247,7 +251,7 @@ def _to_call(history: Iterable[_Stored]) -> list[Event]:
     return events
 
 
-def _stored(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _Stored:
+def _parse_row(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _InboxRow:
     body = body_of(text, sha256)
     try:
         event = Event.parse(text.encode())
@@ -255,4 +259,4 @@ def _stored(event_id: str, text: str, sha256: str, applied: int, accepted_at: da
         event = None
     if body is Body.CHANGED or event is None or event.event_id != event_id:
         raise RepairRefused(f"the stored event {event_id!r} was changed; run: receiver verify")
-    return _Stored(event, bool(applied), body is Body.PRUNED, accepted_at)
+    return _InboxRow(event, bool(applied), body is Body.PRUNED, accepted_at)

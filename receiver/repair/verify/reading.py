@@ -16,7 +16,7 @@ from receiver.records.access import Rows, if_migrated
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.quarantine import QuarantinedIds
 from receiver.records.queries import SIZES
-from receiver.repair.verify.rules import Scope, Stored, View, read_stored
+from receiver.repair.verify.rules import InboxRow, Scope, View, parse_inbox_row
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from orbit.mysql.allowance import Allowance
     from orbit.mysql.dsn import DSN
 
-PAGE: Final = 500
-LARGE: Final = 16 * 1024
+PAGE_SIZE: Final = 500
+LARGE_EVENT_BYTES: Final = 16 * 1024
 """Events with more bytes than this are read one by one. So a page has at most 8 MiB."""
 
 _TIMES: Final = LaneTimes(statement_s=60.0)
@@ -34,10 +34,10 @@ _TIMES: Final = LaneTimes(statement_s=60.0)
 _TRIES: Final = 5
 
 
-class Reader:
+class TableReader:
     """Reads both tables. With `task_id`, only the rows of this task are returned.
 
-    `events` and `views` count the rows that were read, and `progress` is called with each increase. All methods raise
+    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase. All methods raise
     NotCommitted, after a few tries if the failure is temporary. Safe to cancel.
     """
 
@@ -45,8 +45,8 @@ class Reader:
         self._lane = Lane(dsn, _TIMES, name="receiver-verify", only_reads=True, allowance=allowance)
         self._task_id = task_id
         self.progress: Callable[[int], object] = lambda _: None
-        self.events = 0
-        self.views = 0
+        self.events_read = 0
+        self.views_read = 0
 
     async def __aenter__(self) -> Self:
         return self
@@ -54,7 +54,7 @@ class Reader:
     async def __aexit__(self, *_: object) -> None:
         await self._lane.close()
 
-    async def size(self) -> int:
+    async def estimate_rows(self) -> int:
         """Return the approximate number of rows in the inbox, the views and the quarantine together."""
         return sum(rows or 0 for _, rows, _ in await self._rows().fetch(SIZES))
 
@@ -65,43 +65,43 @@ class Reader:
         rows += await if_migrated(fetch(quarantine.SCOPES), or_denied=False) or ()
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
-    async def refused(self, scope: Scope) -> list[QuarantinedIds]:
+    async def open_refusals(self, scope: Scope) -> list[QuarantinedIds]:
         """Return the events of the quarantine that wait for a person."""
         rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
         return [QuarantinedIds(*row) for row in rows or ()]
 
-    async def each_event(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[Stored]]:
+    async def event_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[InboxRow]]:
         """Yield the inbox page by page.
 
         Events that are stored meanwhile may be missing. With `again`, for a second pass, the rows are not added to
-        `events` and `progress`.
+        `events_read` and `progress`.
         """
         inbox = self._rows(scope)
         if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
-            pages = inbox.pages(event_sql.TASK_PAGE, PAGE, large=LARGE, task_id=self._task_id)
+            pages = inbox.pages(event_sql.TASK_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES, task_id=self._task_id)
         else:
-            pages = inbox.pages(event_sql.SMALL_PAGE, PAGE, large=LARGE)
+            pages = inbox.pages(event_sql.SMALL_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES)
         async for rows in pages:
-            yield self._wanted([read_stored(scope, *row) for row in rows if row[1] is not None])
+            yield self._wanted([parse_inbox_row(scope, *row) for row in rows if row[1] is not None])
             for event_id in (row[0] for row in rows if row[1] is None):
                 for row in await inbox.fetch(event_sql.READ, event_ids=[event_id]):
-                    yield self._wanted([read_stored(scope, *row[:-1])])
+                    yield self._wanted([parse_inbox_row(scope, *row[:-1])])
             if not again:
-                self.events += len(rows)
+                self.events_read += len(rows)
                 self.progress(len(rows))
 
     async def views_of(self, scope: Scope, task_ids: Collection[str]) -> dict[str, View]:
         """Return the views of these tasks."""
         return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
-    async def each_view(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
-        """Yield the views page by page. With `again`, the rows are not added to `views` and `progress`."""
+    async def view_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
+        """Yield the views page by page. With `again`, the rows are not added to `views_read` and `progress`."""
         if self._task_id is not None:
             yield list((await self.views_of(scope, [self._task_id])).values())
             return
-        async for rows in self._rows(scope).pages(view_sql.PAGE, PAGE):
+        async for rows in self._rows(scope).pages(view_sql.PAGE, PAGE_SIZE):
             if not again:
-                self.views += len(rows)
+                self.views_read += len(rows)
                 self.progress(len(rows))
             yield [View(*row) for row in rows]
 
@@ -113,16 +113,18 @@ class Reader:
         rows = await self._rows(scope).fetch(view_sql.WITH_EVENTS, task_ids=list(task_ids))
         return [(View(*row[:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]
 
-    async def recorded(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
+    async def stored_event_ids(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
         """Return those of these events that are in the inbox."""
         return {row[0] for row in await self._rows(scope).fetch(SELECT_MANY, event_ids=list(event_ids))}
 
-    async def about(self, scope: Scope, event_ids: Collection[str]) -> dict[str, tuple[str | None, str | None]]:
+    async def keys_and_times(
+        self, scope: Scope, event_ids: Collection[str]
+    ) -> dict[str, tuple[str | None, str | None]]:
         """Return `key` and `occurred_at` of stored events."""
         rows = await self._rows(scope).fetch(event_sql.ABOUT, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 
-    def _wanted(self, chunk: list[Stored]) -> list[Stored]:
+    def _wanted(self, chunk: list[InboxRow]) -> list[InboxRow]:
         if self._task_id is None:
             return chunk
         return [one for one in chunk if one.content is not None and one.content.task_id == self._task_id]

@@ -16,29 +16,29 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
 from receiver.records import event_sql, view_sql
-from receiver.repair.verify.examine import examine
-from receiver.repair.verify.rules import Problem, Scope, View, contested, judge, repairable
+from receiver.repair.verify.examine import find_faults
+from receiver.repair.verify.rules import Problem, Scope, View, check_row, is_contested, is_repairable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Asked, Transaction
-    from receiver.repair.verify.reading import Reader
-    from receiver.repair.verify.rules import Fault, Stored
+    from receiver.repair.verify.reading import TableReader
+    from receiver.repair.verify.rules import Fault, InboxRow
 
-PASSES: Final = 10
+MAX_PASSES: Final = 10
 """A damaged table needs up to three passes: one for the views, one for their counts, and one that finds nothing."""
 
 CALL_S: Final = 30.0
 
 
-class _Changed(Exception):
+class _RowChanged(Exception):
     """One of the rows has changed since they were read. Raised in the transaction, so that it is undone."""
 
 
-async def rebuild(
-    reader: Reader, lane: Lane, scope: Scope, *, include_refused: bool = False, dry_run: bool = False
+async def rebuild_views(
+    reader: TableReader, lane: Lane, scope: Scope, *, include_refused: bool = False, dry_run: bool = False
 ) -> tuple[int, int, set[str]]:
     """Rebuild the views of one scope. Return the numbers of changes and of problems that the inbox cannot repair.
 
@@ -48,33 +48,33 @@ async def rebuild(
     """
     changes = left = 0
     left_out: set[str] = set()
-    for number in range(PASSES):
+    for number in range(MAX_PASSES):
         left = again = 0
         left_out = set()
-        async for faults in examine(reader, scope):
-            able = [fault for fault in faults if repairable(fault)]
-            refused = await reader.refused(scope) if able and not include_refused else []
-            chosen = [fault for fault in able if not contested(fault, refused)]
+        async for faults in find_faults(reader, scope):
+            able = [fault for fault in faults if is_repairable(fault)]
+            refused = await reader.open_refusals(scope) if able and not include_refused else []
+            chosen = [fault for fault in able if not is_contested(fault, refused)]
             left += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(able)  # needs no repair
-            left_out |= {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
+            left_out |= {fault.task_id for fault in able if fault.task_id is not None and is_contested(fault, refused)}
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
                 continue
             left += len(chosen)
             again += len(chosen)
-            changes += await _repair(lane, scope, chosen, first=number == 0)
+            changes += await _repair_page(lane, scope, chosen, first=number == 0)
         if not again:
             break
     return changes, left, left_out
 
 
-async def _repair(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: bool) -> int:
+async def _repair_page(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: bool) -> int:
     """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
 
     The first pass only uses events that are marked as applied, so that lost views come back as they were. An event that
     is marked as stale can only be newer than its view if the view was wrong when the event arrived.
     """
-    wrong: dict[str, Stored] = {}
+    wrong: dict[str, InboxRow] = {}
     miscounted: dict[str, Fault] = {}
     for fault in faults:
         assert fault.task_id is not None
@@ -82,29 +82,29 @@ async def _repair(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: b
             miscounted[fault.task_id] = fault
         elif fault.stored is not None and (fault.stored.applied or not first):
             known = wrong.get(fault.task_id)
-            if known is None or _version(fault.stored) > _version(known):
+            if known is None or _task_version(fault.stored) > _task_version(known):
                 wrong[fault.task_id] = fault.stored
     changes = 0
     if wrong:
-        changes += await _run(lane, partial(_write, scope=scope, wrong=wrong))
+        changes += await _run_transaction(lane, partial(_write_views, scope=scope, wrong=wrong))
     if miscounted:
-        changes += await _run(lane, partial(_count, scope=scope, miscounted=miscounted))
+        changes += await _run_transaction(lane, partial(_correct_counts, scope=scope, miscounted=miscounted))
     return changes
 
 
-def _version(stored: Stored) -> int:
+def _task_version(stored: InboxRow) -> int:
     assert stored.content is not None
     return stored.content.version
 
 
-async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int:
+async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int:
     """Run a transaction, and return the number of changes.
 
     Return 0 if a receiver has changed a row meanwhile, or after a temporary failure. The next pass tries again.
     """
     try:
         return await lane.run(work, budget_s=CALL_S)
-    except _Changed:
+    except _RowChanged:
         return 0
     except NotCommitted as error:
         if error.errno != DUPLICATE_KEY and not error.kind.passes:
@@ -112,19 +112,19 @@ async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int
         return 0
 
 
-async def _write(transaction: Transaction, scope: Scope, wrong: dict[str, Stored]) -> int:
+async def _write_views(transaction: Transaction, scope: Scope, wrong: dict[str, InboxRow]) -> int:
     key = scope._asdict()
     event_ids = [stored.event_id for stored in wrong.values()]
     if len(await transaction.fetch(event_sql.HOLD, {**key, "event_ids": event_ids})) < len(event_ids):
-        raise _Changed  # `receiver prune` has removed one together with its view
+        raise _RowChanged  # `receiver prune` has removed one together with its view
     if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
         await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
-    views = await _locked(transaction, scope, sorted(wrong))
+    views = await _lock_views(transaction, scope, sorted(wrong))
     writes: list[Asked] = []
     for task_id, stored in wrong.items():
-        fault = judge(stored, views)
-        if fault is None or not repairable(fault) or stored.content is None:
-            raise _Changed
+        fault = check_row(stored, views)
+        if fault is None or not is_repairable(fault) or stored.content is None:
+            raise _RowChanged
         values: dict[str, str | int | None] = {
             "task_id": task_id,
             "task_version": stored.content.version,
@@ -140,10 +140,10 @@ async def _write(transaction: Transaction, scope: Scope, wrong: dict[str, Stored
     return len(writes)
 
 
-async def _count(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
-    views = await _locked(transaction, scope, sorted(miscounted))
+async def _correct_counts(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
+    views = await _lock_views(transaction, scope, sorted(miscounted))
     if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
-        raise _Changed
+        raise _RowChanged
     await transaction.together(
         *(
             (view_sql.SET_COUNT, {**scope._asdict(), "task_id": task_id, "applied_events": fault.counted})
@@ -153,6 +153,6 @@ async def _count(transaction: Transaction, scope: Scope, miscounted: dict[str, F
     return len(miscounted)
 
 
-async def _locked(transaction: Transaction, scope: Scope, task_ids: list[str]) -> dict[str, View]:
+async def _lock_views(transaction: Transaction, scope: Scope, task_ids: list[str]) -> dict[str, View]:
     rows = await transaction.fetch(view_sql.LOCK, {**scope._asdict(), "task_ids": task_ids})
     return {row[0]: View(*row) for row in rows}

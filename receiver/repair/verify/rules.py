@@ -58,7 +58,7 @@ class Problem(StrEnum):
     """A comparison with Orbit was impossible: the node is too old, has removed lost events, or denies tasks:read."""
 
 
-_ENDS: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
+_FINAL_STATES: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
 
 REPAIRABLE: Final = frozenset(
     {Problem.APPLIED_WRONG, Problem.VIEW_MISSING, Problem.VIEW_OLD, Problem.VIEW_WRONG, Problem.COUNT_WRONG}
@@ -84,7 +84,7 @@ class View(NamedTuple):
     applied_events: int
 
 
-class Content(Struct, frozen=True):
+class EventContent(Struct, frozen=True):
     """The members of a stored event that its view also has. The repr must not be logged, because it has the result."""
 
     event_id: str
@@ -123,7 +123,7 @@ class Content(Struct, frozen=True):
         return [name for name, same in equal.items() if not same]
 
 
-class Stored(NamedTuple):
+class InboxRow(NamedTuple):
     """A row of the inbox. `content` is None if the text is not a result event with the key of the row.
 
     `pruned` is true if `receiver prune` has removed the result. `id_in_text` is the event id in the text, and is only
@@ -133,7 +133,7 @@ class Stored(NamedTuple):
     event_id: str
     applied: bool
     intact: bool
-    content: Content | None
+    content: EventContent | None
     pruned: bool = False
     id_in_text: str | None = None
 
@@ -147,22 +147,22 @@ class Fault(NamedTuple):
     task_id: str | None = None
     event_id: str | None = None
     delivery_id: str | None = None
-    stored: Stored | None = None
+    stored: InboxRow | None = None
     view: View | None = None
     counted: int = 0
     key: str | None = None
 
 
-_content: Final = msgspec.json.Decoder(Content)
+_content_decoder: Final = msgspec.json.Decoder(EventContent)
 
 
-def read_stored(scope: Scope, event_id: str, text: str, sha256: str, applied: int) -> Stored:
+def parse_inbox_row(scope: Scope, event_id: str, text: str, sha256: str, applied: int) -> InboxRow:
     """Read a row of the inbox."""
     data = text.encode()
-    content: Content | None
+    content: EventContent | None
     id_in_text: str | None = None
     try:
-        content = _content.decode(data)
+        content = _content_decoder.decode(data)
         parse_id(content.event_id, "event_id")
         parse_id(content.task_id, "task_id")
         parse_counter(content.task_version, "task_version")
@@ -173,10 +173,10 @@ def read_stored(scope: Scope, event_id: str, text: str, sha256: str, applied: in
     if content is not None and (content.queue_id != scope.queue_id or content.event_type not in RESULT_EVENT_TYPES):
         content = None
     body = body_of(text, sha256)
-    return Stored(event_id, bool(applied), body is not Body.CHANGED, content, body is Body.PRUNED, id_in_text)
+    return InboxRow(event_id, bool(applied), body is not Body.CHANGED, content, body is Body.PRUNED, id_in_text)
 
 
-def repairable(fault: Fault) -> bool:
+def is_repairable(fault: Fault) -> bool:
     """Return whether the inbox has what is needed to repair a view.
 
     A pruned event has no result to write, so it can only repair a view that still has the right result.
@@ -189,7 +189,7 @@ def repairable(fault: Fault) -> bool:
     return fault.view is not None and fault.view.result_sha256 == stored.content.result_digest
 
 
-def contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
+def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
     """Return whether a refused event contradicts what the inbox has, so that a view must not be written from it.
 
     If somebody changes a stored event together with its digest, the row looks right. The original event is then refused
@@ -203,7 +203,7 @@ def contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
     )
 
 
-def judge(stored: Stored, views: Mapping[str, View]) -> Fault | None:
+def check_row(stored: InboxRow, views: Mapping[str, View]) -> Fault | None:
     """Return what is wrong with a row of the inbox, or with the view of its task as far as this row shows it.
 
     The view must have been read after the row. It can then have newer events, but not older ones.
@@ -218,34 +218,34 @@ def judge(stored: Stored, views: Mapping[str, View]) -> Fault | None:
             detail = f"the row has this id, but its text has the id {stored.id_in_text}"
         return Fault(Problem.EVENT_FOREIGN, detail, event_id=stored.event_id)
     view = views.get(content.task_id)
-    found = _difference(stored, content, view)
+    found = _compare_with_view(stored, content, view)
     if found is None:
         return None
     return Fault(*found, task_id=content.task_id, event_id=stored.event_id, stored=stored, view=view, counted=2)
 
 
-def _difference(stored: Stored, content: Content, view: View | None) -> tuple[Problem, str] | None:
+def _compare_with_view(stored: InboxRow, content: EventContent, view: View | None) -> tuple[Problem, str] | None:
     if view is None:
         # Every view has at least one event that was applied. `receiver prune` can leave one that was not.
         return (Problem.VIEW_MISSING, "the task has no view") if stored.applied else None
     if view.last_event_id == stored.event_id:
-        return _from_last(stored, content.different(view))
+        return _check_last_event(stored, content.different(view))
     if content.version > view.task_version:
         return Problem.VIEW_OLD, f"the view has version {view.task_version}, and this event {content.version}"
     if content.version == view.task_version:
         return Problem.VERSION_TWICE, f"the view has version {content.version} from event {view.last_event_id}"
-    return _from_earlier(content, view) if stored.applied else None
+    return _check_earlier_event(content, view) if stored.applied else None
 
 
-def _from_earlier(content: Content, view: View) -> tuple[Problem, str] | None:
+def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, str] | None:
     if view.applied_events == 1:
         return Problem.COUNT_WRONG, "the view counts 1 event, but the inbox has more that were applied"
-    if content.state in _ENDS:
+    if content.state in _FINAL_STATES:
         return Problem.TWO_ENDS, f"the task had ended as {content.state}, and later became {view.state}"
     return None
 
 
-def _from_last(stored: Stored, different: list[str]) -> tuple[Problem, str] | None:
+def _check_last_event(stored: InboxRow, different: list[str]) -> tuple[Problem, str] | None:
     if different:
         return Problem.VIEW_WRONG, f"the view differs from its last event: {', '.join(different)}"
     return (

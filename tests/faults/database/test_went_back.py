@@ -121,11 +121,11 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             # A delivery stays open while the checkpoint passes, and is acknowledged and lost later.
             await change(ids[1], "state = 'EXPIRED'")
             await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", ids[1])
-            assert await check.missing(advance=True) == []
+            assert await check.find_missing(advance=True) == []
             await change(ids[1], "state = 'ACKED'")
-            assert await check.missing(advance=True) == await check.missing() == [ids[1]]
+            assert await check.find_missing(advance=True) == await check.find_missing() == [ids[1]]
             await asyncio.to_thread(restore, dsn, whole)
-            assert await check.missing(advance=True) == []
+            assert await check.find_missing(advance=True) == []
 
             (row,) = await receiver.sql("SELECT value FROM receiver_state")
             path, kept = f"/v1/subscriptions/{subscription_id}/acknowledged", json.loads(row["value"])["checkpoint"]
@@ -133,9 +133,9 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
 
             # The inbox goes back without the checkpoint. Pruned, the same rows are no loss.
             await receiver.sql("DELETE FROM receiver_inbox")
-            assert sorted(await check.missing()) == sorted(ids[:2])
+            assert sorted(await check.find_missing()) == sorted(ids[:2])
             await lane.run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
-            assert await check.missing(advance=True) == []
+            assert await check.find_missing(advance=True) == []
 
             # Orbit went back, and has used a number again. Such a recent delivery stays ahead of the checkpoint.
             await change(ids[-1], "created_at = UTC_TIMESTAMP(6) + INTERVAL 1 MINUTE")
@@ -162,13 +162,13 @@ async def test_an_inbox_that_goes_back_alone_is_noticed_after_the_clock_has_step
             await results(1)
         await receiver.sql("DELETE FROM receiver_state WHERE name LIKE 'checked:%%'")
         await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at + INTERVAL 1 HOUR")
-        assert await check.missing(advance=True) == []
+        assert await check.find_missing(advance=True) == []
         earlier = await asyncio.to_thread(dump, dsn)
         async with hasty(variables):
             await results(1)
-        assert await check.missing(advance=True) == []
+        assert await check.find_missing(advance=True) == []
         await asyncio.to_thread(restore, dsn, {"receiver_inbox": earlier["receiver_inbox"]})
-        assert len(await check.missing()) == 1
+        assert len(await check.find_missing()) == 1
 
 
 @pytest.fixture

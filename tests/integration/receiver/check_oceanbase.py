@@ -24,8 +24,8 @@ from receiver.records import event_sql, view_sql
 from receiver.records.migrate import migrate
 from receiver.records.schema import ddl
 from receiver.repair.prune.prune import Pruner
-from receiver.repair.reprocess.index import Index
-from receiver.repair.reprocess.run import Run
+from receiver.repair.reprocess.index import SubjectIndex
+from receiver.repair.reprocess.run import ReprocessRun
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume_settings
 from receiver.setup.admission import Refusal
@@ -76,8 +76,8 @@ async def test_a_named_lock_ends_with_its_program(receiver):
     for _ in range(2):
         assert await migrate(receiver.dsns.admin) == []
         async with Pruner(receiver.dsns.admin, **SCOPE) as pruner:
-            later = await pruner.before(timedelta(days=-1), None)
-            assert (await pruner.tasks(later, dry_run=True)).events == 1
+            later = await pruner.cutoff(timedelta(days=-1), None)
+            assert (await pruner.prune_tasks(later, dry_run=True)).events == 1
 
 
 @pytest.mark.parametrize("noticed", [False, True])
@@ -172,8 +172,8 @@ async def test_reprocessing_finds_an_event_that_was_uncommitted_when_it_began(re
     late = an_event(2, task_id=an_id(2))
     storing = asyncio.create_task(Store(receiver.lane(), **SCOPE, on_result=Handler(held)).apply(late, budget_s=60))
     await asyncio.wait_for(inserted.wait(), 30)
-    with closing(Index()) as index:
-        run = Run(receiver.lane(), index, SCOPE, "test", Handler(nothing))
+    with closing(SubjectIndex()) as index:
+        run = ReprocessRun(receiver.lane(), index, SCOPE, "test", Handler(nothing))
         await run.read_inbox(await run.begin(), lambda _: None)
         await run.step()
         assert index.unknown([late.event_id]), "a locking read has waited for the INSERT, as in MySQL"

@@ -16,7 +16,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
-from receiver.setup.startup import DatabaseRefused, other_time_zone
+from receiver.setup.startup import DatabaseRefused, find_time_zone_mismatch
 from tests.support.receiver.notes import Base, Note, add, apply, notes
 from tests.support.wire.events import an_event
 
@@ -226,10 +226,10 @@ async def test_another_time_zone_is_noticed_and_the_dsn_chooses_it(receiver, lan
     (before,) = await receiver.sql("SELECT @@GLOBAL.time_zone AS zone")
     try:
         await receiver.sql("SET GLOBAL time_zone = '+00:00'")
-        assert await lane.read(other_time_zone, budget_s=30) is None
+        assert await lane.read(find_time_zone_mismatch, budget_s=30) is None
         await receiver.sql("SET GLOBAL time_zone = '+08:00'")
-        assert "time_zone=+08:00" in (await lane.read(other_time_zone, budget_s=30))[1]
-        assert await zoned("+08:00").read(other_time_zone, budget_s=30) is None
+        assert "time_zone=+08:00" in (await lane.read(find_time_zone_mismatch, budget_s=30))[1]
+        assert await zoned("+08:00").read(find_time_zone_mismatch, budget_s=30) is None
         await apply(lane, offset, 1)
         await apply(zoned("+08:00"), offset, 2)
     finally:
@@ -238,4 +238,4 @@ async def test_another_time_zone_is_noticed_and_the_dsn_chooses_it(receiver, lan
     assert await notes(receiver) == {"0", "8"}
     assert await receiver.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
     with pytest.raises(DatabaseRefused, match="Nowhere/Land"):
-        await zoned("Nowhere/Land").read(other_time_zone, budget_s=30)
+        await zoned("Nowhere/Land").read(find_time_zone_mismatch, budget_s=30)

@@ -18,10 +18,10 @@ from receiver.handler.call import Handler
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.records.queries import Queries
-from receiver.repair.reprocess.index import Index
-from receiver.repair.reprocess.run import Run
-from receiver.repair.verify.reading import Reader
-from receiver.repair.verify.rebuild import rebuild
+from receiver.repair.reprocess.index import SubjectIndex
+from receiver.repair.reprocess.run import ReprocessRun
+from receiver.repair.verify.reading import TableReader
+from receiver.repair.verify.rebuild import rebuild_views
 from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, make_event
 from tests.support.database import admin
@@ -80,15 +80,18 @@ async def test_the_cost_follows_the_work(receiver, variables):
         counts = {}
         await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
         queries = Queries(lane, **settings.scope)
-        async with examined(receiver.dsns.admin, counts, "rebuild-view"), Reader(settings.dsn, task_id=TASK) as reader:
-            await rebuild(reader, lane, *await reader.scopes())
+        async with (
+            examined(receiver.dsns.admin, counts, "rebuild-view"),
+            TableReader(settings.dsn, task_id=TASK) as reader,
+        ):
+            await rebuild_views(reader, lane, *await reader.scopes())
         assert (await queries.view(TASK))[1:4] == (2, late.event_id, 2)
         async with examined(receiver.dsns.admin, counts, "status"):
             assert (await collect_status(settings, None))["stored_last_24_h"] == 2
         async with examined(receiver.dsns.admin, counts, "tail"):
             assert [one.event_id for one in (await Tail(queries).poll(1))[0]] == [late.event_id]
-        with closing(Index()) as index:
-            run = Run(lane, index, settings.scope, name, Handler(nothing))
+        with closing(SubjectIndex()) as index:
+            run = ReprocessRun(lane, index, settings.scope, name, Handler(nothing))
             await run.read_inbox(await run.begin(), lambda _: None)
             async with examined(receiver.dsns.admin, counts, "reprocess"):
                 assert (await run.step()).processed
@@ -112,8 +115,8 @@ async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent
         async with InboxQueue(Store(lane, **scope)) as queue:
             await asyncio.gather(*(queue.apply(make_event(1), deadline=lease_clock.now() + 600) for _ in range(more)))
         await receiver.sql("ANALYZE TABLE receiver_inbox")
-        with closing(Index()) as index:
-            run = Run(lane, index, scope, str(size), Handler(nothing))
+        with closing(SubjectIndex()) as index:
+            run = ReprocessRun(lane, index, scope, str(size), Handler(nothing))
             async with examined(receiver.dsns.admin, counts, size):
                 await run.read_inbox(await run.begin(), lambda _: None)
                 while not (await run.step()).finished:

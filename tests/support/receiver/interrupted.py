@@ -72,7 +72,7 @@ class _Holding(Lane):
 
 async def _prune(older_than: timedelta) -> None:
     async with prune.Pruner(load_dsn(os.environ), consumer_name=NAME, queue_id=QUEUE) as pruner:
-        await pruner.results(await pruner.before(older_than, None), without=(), dry_run=False)
+        await pruner.prune_results(await pruner.cutoff(older_than, None), without=(), dry_run=False)
 
 
 def main(what: str) -> Any:
@@ -82,7 +82,7 @@ def main(what: str) -> Any:
         setattr(module, "Lane", _Holding)  # noqa: B010 - it is not exported
     if what == "migrate":
         return asyncio.run(migrate.migrate(load_dsn(os.environ), steps=MORE))
-    setattr(removal, "BATCH", 2)  # noqa: B010 - it is final
+    setattr(removal, "BATCH_SIZE", 2)  # noqa: B010 - it is final
     return asyncio.run(_prune(timedelta(0)))
 
 

@@ -162,7 +162,7 @@ class Scene:
     @contextmanager
     def running(self, beside=nullcontext):
         """Run a receiver in a thread until the context ends, with the async context `beside`. Raises BindingRefused."""
-        started, ending, passes = threading.Event(), threading.Event(), Probe.passes
+        started, ending, passes = threading.Event(), threading.Event(), Probe.is_outage_over
 
         async def counted(*arguments):
             passed = await passes(*arguments)
@@ -175,7 +175,7 @@ class Scene:
                 await asyncio.to_thread(ending.wait)
 
         self.end_leases()
-        with patch.object(Probe, "passes", counted), ThreadPoolExecutor(1) as thread:
+        with patch.object(Probe, "is_outage_over", counted), ThreadPoolExecutor(1) as thread:
             receiver = thread.submit(asyncio.run, work())
             receiver.add_done_callback(lambda _: started.set())
             try:

@@ -3,7 +3,7 @@
 import pytest
 
 from receiver.settings import count_node_connections
-from receiver.setup.connections import advice
+from receiver.setup.connections import advice_for_limit
 
 
 def test_a_higher_limit_takes_nothing_from_the_node_or_the_receiver():
@@ -27,5 +27,5 @@ def test_a_higher_limit_takes_nothing_from_the_node_or_the_receiver():
     ],
 )
 def test_the_advice(limit, own, slots, chosen, named):
-    found = advice(limit, own, slots, fewest=4, chosen=chosen)
+    found = advice_for_limit(limit, own, slots, fewest=4, chosen=chosen)
     assert found is None if named is None else named in found

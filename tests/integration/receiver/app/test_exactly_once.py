@@ -141,14 +141,14 @@ def test_what_cannot_hold_is_refused():
 async def test_a_waiting_result_becomes_one_ordinary_task_after_the_option_is_removed(shop):
     event = await handed_back(shop)
     with pytest.raises(NotAllowed):
-        await apply(resubmission.handler_for(with_credit()[0]), event, dsn=shop.dsn)
+        await apply(resubmission.make_handler(with_credit()[0]), event, dsn=shop.dsn)
     app, got = App(), []
 
     @app.task("credit")
     def credit(order: Credit):
         got.append(order)
 
-    outcomes = [await apply(resubmission.handler_for(app), event, dsn=shop.dsn) for _ in range(2)]
+    outcomes = [await apply(resubmission.make_handler(app), event, dsn=shop.dsn) for _ in range(2)]
     assert outcomes == ["applied", "duplicate"]
     assert await apply(with_credit()[0], event, dsn=shop.dsn) == "duplicate", "a process with the body comes too late"
     await run_tasks(app, dsn=shop.dsn)
@@ -186,6 +186,6 @@ async def test_a_resubmitted_task_gets_what_its_body_would_have_got(shop, given,
     after.task("purge")(purge)
     await shop.commit(before.task("purge", exactly_once=True)(purge).statement(*given, labels={"tenant": "a"}))
     (event,) = await run_tasks(before, dsn=shop.dsn)
-    await apply(resubmission.handler_for(after), event, dsn=shop.dsn, name="another")
+    await apply(resubmission.make_handler(after), event, dsn=shop.dsn, name="another")
     (resubmitted,) = await run_tasks(after, dsn=shop.dsn)
     assert (got, resubmitted.labels) == ([arrives, arrives], {**event.labels, "resubmitted_key": event.key})

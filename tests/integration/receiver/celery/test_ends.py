@@ -15,7 +15,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import State
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
 from tests.support.processes.forked import python
@@ -338,7 +338,7 @@ async def buttons(site):
     node = EmbeddedNode(variables, background=False, log_level="WARNING", connections=2)
     try:
         queue_id = await to_thread(node.start, lambda: False)
-        settings = await located(load_consume_settings(variables_for_node(node, queue_id, variables)))
+        settings = await with_subscription(load_consume_settings(variables_for_node(node, queue_id, variables)))
         async with OrbitClient(settings.url, settings.credentials) as client, Lane(site.dsn, name="page") as lane:
             rows = Quarantine(lane, **settings.scope)
             yield (
@@ -352,7 +352,7 @@ async def buttons(site):
 async def refused_body(flow, rows, is_ready=lambda _: True):
     """Wait for the quarantine's entry of "task"."""
     ((task_id, _),) = await eventually(flow.history)
-    (entry,) = await eventually(lambda: rows.about(task_id, None), lambda found: found and is_ready(found[0]))
+    (entry,) = await eventually(lambda: rows.search(task_id, None), lambda found: found and is_ready(found[0]))
     return entry
 
 

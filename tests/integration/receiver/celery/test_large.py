@@ -12,10 +12,10 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver.celery import joining
 from receiver.config.retention import Retention
-from receiver.repair.prune.retention import Remover
+from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import celery_large as jobs
@@ -173,9 +173,9 @@ async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, vari
 
 @pytest.mark.long
 async def test_retention_keeps_a_message_until_no_manual_retry_needs_it(shop, receiver, variables):
-    settings = await located(load_consume_settings(variables | {"RECEIVER_HANDLER": ""}))
+    settings = await with_subscription(load_consume_settings(variables | {"RECEIVER_HANDLER": ""}))
     async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
-        remover = Remover(client, lanes, settings, Fence(settings).check)
+        remover = RetentionJob(client, lanes, settings, Fence(settings).check)
 
         async def left_after_retention():
             await remover.run_once(Retention(finished=timedelta(0), failed=timedelta(0)))

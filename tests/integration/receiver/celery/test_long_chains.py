@@ -5,7 +5,7 @@ import json
 import pytest
 from celery import chain, chord
 
-from receiver.repair.prune.chords import searched
+from receiver.repair.prune.chords import decode_for_search
 from tests.support.database.revealing import OLD_KEY
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 
@@ -42,10 +42,10 @@ async def test_a_compressed_step_has_its_chain_and_can_be_retried_and_searched(m
     for message in (second, retry):
         assert len(message["body"]) < 1500
         assert message["headers"]["argsrepr"] in {"(1,)", "[1]"}
-        assert searched(message).is_whole
-        assert searched(message).leads_to([result.parent.id, "another"]) == {result.parent.id}
-    assert not searched(second | {"body": second["body"][:100]}).is_whole
-    assert not searched(second | {"body": "AAAA"}).is_whole
+        assert decode_for_search(message).is_whole
+        assert decode_for_search(message).mentioned_groups([result.parent.id, "another"]) == {result.parent.id}
+    assert not decode_for_search(second | {"body": second["body"][:100]}).is_whole
+    assert not decode_for_search(second | {"body": "AAAA"}).is_whole
 
 
 @pytest.mark.long

@@ -4,7 +4,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver.restore.lost_tasks import LATEST
+from receiver.restore.lost_tasks import RECENT_ROWS
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
@@ -174,6 +174,6 @@ async def test_status_compares_only_the_latest_rows_and_says_so(application, ran
         application.queue_id,
     )
     (status,) = await ran("status --json", variables=application.variables)
-    (edge,) = await application.sql("SELECT due_at FROM receiver_outbox WHERE operation_key = %s", str(LATEST))
-    assert (status.code, status.objects[0]["outbox_lost_at_least"]) == (1, LATEST // 1000 + 1)
+    (edge,) = await application.sql("SELECT due_at FROM receiver_outbox WHERE operation_key = %s", str(RECENT_ROWS))
+    assert (status.code, status.objects[0]["outbox_lost_at_least"]) == (1, RECENT_ROWS // 1000 + 1)
     assert status.objects[0]["outbox_not_compared_until"].startswith(edge["due_at"].isoformat())

@@ -11,7 +11,7 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
 from receiver.restore.fence import Fence
-from receiver.restore.replay import Selection, replaying
+from receiver.restore.replay import ReplaySelection, open_replay
 from receiver.settings import load_consume_settings
 from receiver.setup.admission import Admission
 from tests.support.database.admin import named_rows
@@ -166,8 +166,8 @@ async def test_of_another_application_only_subscribed_events_are_shown(join, nod
 
 
 async def replay_missing(client, settings):
-    async with replaying(client, settings, Admission(settings, Fence(settings).check)) as replay:
-        await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
+    async with open_replay(client, settings, Admission(settings, Fence(settings).check)) as replay:
+        await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
         return replay.counts
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from receiver import Receiver
 from receiver.inbox.outcome import EventConflict
-from receiver.quarantine.refusal import Refusal
+from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
 from tests.support.database.servers import ReceiverDSNs
 from tests.support.receiver.bench import NAME, Bench, bench
@@ -135,7 +135,7 @@ async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_righ
     )
     with pytest.raises(EventConflict) as conflict:
         await store.apply(right)
-    refused = Refusal.of(an_id(9, kind="d"), right, conflict.value.outcome, conflict.value)
+    refused = RefusedEvent.from_error(an_id(9, kind="d"), right, conflict.value.outcome, conflict.value)
     await Quarantine(receiver.lane(), consumer_name=NAME, queue_id=QUEUE).keep(refused)
 
     verified, planned, rebuilt = await ran(

@@ -12,8 +12,8 @@ from receiver.handler.call import Handler
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.quarantine import resubmission
-from receiver.quarantine.refusal import Refusal
-from receiver.quarantine.retry import retry
+from receiver.quarantine.refusal import RefusedEvent
+from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event, run_tasks, submitted
@@ -127,7 +127,7 @@ async def test_a_check_that_fails_for_one_row_leaves_the_others_their_turn(flows
 
 async def refuse(flows, event):
     quarantine, delivery_id = Quarantine(flows.lane(), **SCOPE), new_id()
-    await quarantine.keep(Refusal.of(delivery_id, event, Outcome.HANDLER_FAILED, Exception()))
+    await quarantine.keep(RefusedEvent.from_error(delivery_id, event, Outcome.HANDLER_FAILED, Exception()))
     return quarantine, delivery_id
 
 
@@ -138,7 +138,7 @@ async def test_a_discarded_result_is_an_end_without_success_until_it_is_stored(f
     await flows.commit(task("late", "a"))
     await flows.checks().check_due()
     assert [await flows.state(key) for key in ("last", "tidy", "late")] == [HELD, RELEASED, HELD]
-    await retry(Store(flows.lane(), **SCOPE, on_result=Handler(app)), quarantine, delivery_id)
+    await retry_event(Store(flows.lane(), **SCOPE, on_result=Handler(app)), quarantine, delivery_id)
     assert [await flows.state(key) for key in ("last", "late")] == [RELEASED, RELEASED]
 
 
@@ -147,7 +147,7 @@ async def resubmit(flows, **members):
     task_id = await flows.submit("a")
     result = exactly_once.hand_back(task_id, "v1 v1", "value")
     event = make_event(result, task_id=task_id, key="a", handler=step.name, **members)
-    await flows.store(event, handler=resubmission.handler_for(app))
+    await flows.store(event, handler=resubmission.make_handler(app))
     await flows.check()
 
 

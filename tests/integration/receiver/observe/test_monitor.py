@@ -21,7 +21,7 @@ from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
 from receiver.observe.waiting import count_waiting
 from receiver.outbox.relay import Relay
-from receiver.quarantine.keeper import Keeper
+from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.loss import LossCheck
 from receiver.restore.watch import LossWatch
@@ -124,7 +124,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             consumer=EventConsumer(client, "0" * 32, handle),
             store=store,
             quarantine=(quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=QUEUE)),
-            keeper=Keeper(quarantine),
+            keeper=QuarantineWriter(quarantine),
             lanes=lanes,
             database=(health := Health()),
             loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from receiver.outbox.request import row_of
-from receiver.quarantine.notice import named_insert
+from receiver.quarantine.notice import notice_insert_statement
 from receiver.records.outbox import claims, rows
 from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.states import RowState
@@ -17,7 +17,7 @@ YEAR = timedelta(days=365)
 def commit(request, application, receiver):
     async def as_text(key, **options):
         row = row_of("charge", {}, key, options)
-        await receiver.lane().run(lambda tx: tx.execute(named_insert(row), row), budget_s=30)
+        await receiver.lane().run(lambda tx: tx.execute(notice_insert_statement(row), row), budget_s=30)
 
     return as_text if request.param == "text" else application.commit
 

@@ -7,7 +7,7 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient
 from receiver.commands.status import collect_status
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
-from receiver.restore.excused import read_excuses
+from receiver.restore.exemptions import read_exemptions
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
@@ -51,11 +51,11 @@ async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn)
     await quarantine.keep(conflict(1))
     calls = {
         "storing": lambda: quarantine.discarded_among(ids[:10]),
-        "replay and loss check": lambda: read_excuses(lane, settings.scope, ["earlier"], ids),
+        "replay and loss check": lambda: read_exemptions(lane, settings.scope, ["earlier"], ids),
         "metrics and early retries": quarantine.open_ids,
-        "page": lambda: quarantine.waiting(20),
-        "search": lambda: quarantine.about(ids[0], "order-1"),
-        "list": quarantine.entries,
+        "page": lambda: quarantine.list_open(20),
+        "search": lambda: quarantine.search(ids[0], "order-1"),
+        "list": quarantine.list_entries,
         "refusing": lambda: quarantine.keep(conflict(len(counted) + 2)),
         "status": lambda: collect_status(settings, None),
     }

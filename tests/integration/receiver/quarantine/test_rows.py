@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
-from receiver.quarantine.keeper import Keeper
-from receiver.quarantine.refusal import Refusal
+from receiver.quarantine.keeper import QuarantineWriter
+from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records import quarantine as table
 from receiver.records import view_sql
@@ -22,7 +22,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.quarantine.rows import Entry
+    from receiver.quarantine.rows import QuarantineEntry
     from tests.support.receiver.bench import Bench
 
 
@@ -36,12 +36,12 @@ def facts(number: int, event: Event | None = None) -> tuple[str, Event, Outcome,
     return an_id(number, kind="d"), event, Outcome.EVENT_CONFLICT, error
 
 
-def conflict(number: int, event: Event | None = None) -> Refusal:
-    return Refusal.of(*facts(number, event))
+def conflict(number: int, event: Event | None = None) -> RefusedEvent:
+    return RefusedEvent.from_error(*facts(number, event))
 
 
 async def states(quarantine: Quarantine) -> dict[str, State]:
-    return {entry.delivery_id: entry.state for entry in await quarantine.entries()}
+    return {entry.delivery_id: entry.state for entry in await quarantine.list_entries()}
 
 
 async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: Bench) -> None:
@@ -51,11 +51,11 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
     await receiver.sql("UPDATE receiver_quarantine SET first_seen_at = '2026-01-01', last_seen_at = '2026-01-01'")
     for _ in range(2):
         await quarantine.keep(conflict(1))
-    (entry,) = await quarantine.entries()
+    (entry,) = await quarantine.list_entries()
     assert (entry.times_seen, entry.state, entry.reason) == (3, State.OPEN, Outcome.EVENT_CONFLICT)
     assert entry.first_seen_at < entry.last_seen_at
     assert (entry.recorded_event_id, entry.recorded_sha256) == (an_id(1), "0" * 64)
-    assert await opened(receiver, consumer_name="other").entries() == []
+    assert await opened(receiver, consumer_name="other").list_entries() == []
     assert await quarantine.read(entry.delivery_id) == (entry, an_event(1).text)
 
 
@@ -65,9 +65,12 @@ async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     await quarantine.discard(an_id(1, kind="d"))
     await quarantine.discard(an_id(2, kind="d"))
     await quarantine.keep(conflict(1))
-    assert (await states(quarantine), await quarantine.open_ids()) == ({an_id(1, kind="d"): State.DISCARDED}, set())
+    assert (await states(quarantine), await quarantine.open_delivery_ids()) == (
+        {an_id(1, kind="d"): State.DISCARDED},
+        set(),
+    )
     await quarantine.keep(conflict(1, an_event(1, version=2)))
-    (entry,) = await quarantine.entries()
+    (entry,) = await quarantine.list_entries()
     assert (entry.state, entry.times_seen, entry.event_sha256) == (State.DISCARDED, 3, an_event(1, version=2).sha256)
     assert await quarantine.discarded_among([an_id(1), an_id(2)]) == {an_id(1)}
 
@@ -78,8 +81,8 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
     await store.apply(first)
     with pytest.raises(VersionConflict) as raised:
         await store.apply(second)
-    await quarantine.keep(Refusal.of(an_id(2, kind="d"), second, raised.value.outcome, raised.value))
-    (entry,) = await quarantine.entries()
+    await quarantine.keep(RefusedEvent.from_error(an_id(2, kind="d"), second, raised.value.outcome, raised.value))
+    (entry,) = await quarantine.list_entries()
     assert (entry.recorded_event_id, entry.recorded_sha256) == (first.event_id, first.sha256)
     # When the other event is gone, this one is stored, and nobody has to mark it.
     await receiver.sql("DELETE FROM receiver_inbox")
@@ -104,9 +107,9 @@ async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
         await quarantine.keep(conflict(5))
     await receiver.store().apply(an_event(3))
     await quarantine.keep(conflict(5))
-    found = {entry.delivery_id: entry for entry in await quarantine.entries()}
+    found = {entry.delivery_id: entry for entry in await quarantine.list_entries()}
     assert found.keys() == {an_id(number, kind="d") for number in (1, 2, 4, 5)}
-    new: Entry = found[an_id(5, kind="d")]
+    new: QuarantineEntry = found[an_id(5, kind="d")]
     assert (new.state, new.times_seen, new.event_id) == (State.OPEN, 1, an_id(5))
 
 
@@ -114,9 +117,9 @@ async def test_a_full_table_is_left_alone_and_named_in_one_warning(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MOST", 1)
-    monkeypatch.setattr("receiver.quarantine.keeper.QUIET_S", 3600)
+    monkeypatch.setattr("receiver.quarantine.keeper.PAUSE_S", 3600)
     lane = receiver.lane()
-    keeper = Keeper(Quarantine(lane, consumer_name=NAME, queue_id=QUEUE))
+    keeper = QuarantineWriter(Quarantine(lane, consumer_name=NAME, queue_id=QUEUE))
     with capture_logs() as lines:
         async with keeper.running():
             for number in (*range(1, 100), 1):
@@ -133,9 +136,11 @@ async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> No
         '{"key":7}',
     )
     for number, text in enumerate(texts):
-        await quarantine.keep(Refusal.of(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong")))
-    assert {(entry.key, entry.handler) for entry in await quarantine.entries()} == {('a"%_', "pay"), (None, None)}
-    assert [len(await quarantine.about(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]
+        await quarantine.keep(
+            RefusedEvent.from_error(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong"))
+        )
+    assert {(entry.key, entry.handler) for entry in await quarantine.list_entries()} == {('a"%_', "pay"), (None, None)}
+    assert [len(await quarantine.search(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]
 
 
 async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> None:
@@ -163,8 +168,8 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
 async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("receiver.quarantine.keeper.LAST_S", DEADLINE_S)
-    keeper = Keeper(opened(receiver))
+    monkeypatch.setattr("receiver.quarantine.keeper.SHUTDOWN_WAIT_S", DEADLINE_S)
+    keeper = QuarantineWriter(opened(receiver))
     await receiver.sql("RENAME TABLE receiver_quarantine TO elsewhere")
     with capture_logs() as lines:
         async with keeper.running():
@@ -190,7 +195,7 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_
     assert not await quarantine.take_request(one, 3600, admit)
 
     await quarantine.request_retry([one])
-    assert [found async for found in quarantine.requests()] == [one]
+    assert [found async for found in quarantine.requested_retries()] == [one]
     assert [page async for page in quarantine.discarded_before(datetime(2100, 1, 1), 10)] == []  # noqa: DTZ001
     assert await quarantine.take_request(one, 0, admit)  # and this taker dies
     assert await quarantine.take_request(one, 3600, admit)
@@ -198,9 +203,9 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_
     assert not await quarantine.take_request(one, 3600, admit)
 
     await quarantine.keep(refused)
-    (entry,) = await quarantine.entries()
+    (entry,) = await quarantine.list_entries()
     assert (entry.is_retry_requested, entry.state) == (False, State.DISCARDED if is_discarded else State.OPEN)
-    assert [found async for found in quarantine.requests()] == []
+    assert [found async for found in quarantine.requested_retries()] == []
 
 
 async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: Bench) -> None:
@@ -208,5 +213,5 @@ async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(rec
     await quarantine.keep(conflict(1))
     await quarantine.request_retry([conflict(1).delivery_id])
     await receiver.sql("UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))")
-    (entry,) = await quarantine.entries()
-    assert (entry.is_retry_requested, [found async for found in quarantine.requests()]) == (False, [])
+    (entry,) = await quarantine.list_entries()
+    assert (entry.is_retry_requested, [found async for found in quarantine.requested_retries()]) == (False, [])

@@ -35,7 +35,7 @@ class Page:
         return first
 
     async def requested(self):
-        return {one.delivery_id for one in await self.rows.entries() if one.is_retry_requested}
+        return {one.delivery_id for one in await self.rows.list_entries() if one.is_retry_requested}
 
     async def until_carried_out(self):
         await eventually(self.requested, lambda requested: not requested)
@@ -96,7 +96,7 @@ async def test_one_of_two_receivers_tries_only_the_chosen_results_and_records_th
         for process in (first, second):
             await process.logged(message("consuming"))
         tasks = await shop.results("order-1", "order-2", "order-3")
-        await eventually(page.rows.entries, lambda entries: len(entries) == len(tasks))
+        await eventually(page.rows.list_entries, lambda entries: len(entries) == len(tasks))
         await eventually(lambda: wait_for_an_hour(shop), lambda count: count == len(tasks))
         waiting, discarded, other = [(await shop.deliveries())[one]["delivery_id"] for one in tasks]
         await page.discard(discarded)

@@ -18,7 +18,7 @@ from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
 from receiver.commands.doctor import diagnose
 from receiver.settings import load_consume_settings
-from receiver.setup.binding import REBIND, bind
+from receiver.setup.binding import REBIND_ADVICE, bind
 from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
@@ -111,7 +111,7 @@ async def test_doctor_keeps_the_whole_advice_apart_from_the_reason(variables):
     with pytest.raises(BindingRefused) as refused:
         await start(variables | NAME)
     (check,) = [one async for one in diagnose(variables | NAME) if one.check == "binding"]
-    assert (check.detail, check.advice) == (refused.value.reason, REBIND)
+    assert (check.detail, check.advice) == (refused.value.reason, REBIND_ADVICE)
     assert str(refused.value) == f"{check.detail}; {check.advice}"
 
 

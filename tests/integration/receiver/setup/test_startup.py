@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import NotCommitted
-from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
+from receiver.setup.startup import DatabaseRefused, check_at_start, check_essentials
 from tests.support.database.servers import receiver_accounts
 from tests.support.receiver.bench import Bench, bench
 from tests.support.wire.events import an_event, an_id
@@ -66,7 +66,7 @@ async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_out
     receiver: Bench, change: str, problem: str
 ) -> None:
     await receiver.sql(change)
-    for check in (check_at_start, check_again):
+    for check in (check_at_start, check_essentials):
         with pytest.raises(DatabaseRefused) as raised:
             await check(receiver.lane())
         assert problem in str(raised.value)
@@ -79,13 +79,13 @@ async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(r
     )
     with pytest.raises(DatabaseRefused, match="receiver_inbox foreign key is fk, needed: none"):
         await check_at_start(receiver.lane())
-    await check_again(receiver.lane())
+    await check_essentials(receiver.lane())
 
 
 async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiver: Bench) -> None:
     await receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
     await receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
-    await check_again(receiver.lane())
+    await check_essentials(receiver.lane())
     await receiver.probe().rehearse()
     with capture_logs() as logs:
         await check_at_start(receiver.lane(receiver.dsns.admin))

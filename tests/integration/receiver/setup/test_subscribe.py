@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
 from receiver import Receiver
 from receiver.settings import DEFAULT_NAME, load_consume_settings, load_settings
-from receiver.setup.subscribe import located, subscribe
+from receiver.setup.subscribe import subscribe, with_subscription
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
@@ -93,7 +93,7 @@ async def made_for(variables, name="task-result-view"):
 
 
 async def found_for(variables, name="task-result-view"):
-    return (await located(load_consume_settings(variables | {"RECEIVER_NAME": name}))).subscription_id
+    return (await with_subscription(load_consume_settings(variables | {"RECEIVER_NAME": name}))).subscription_id
 
 
 async def test_each_name_finds_its_own_subscription_and_a_mistyped_one_none(unset, api):

@@ -10,8 +10,8 @@ from receiver.cli.reading import tasks as command
 from receiver.inbox.outcome import Outcome
 from receiver.observe.find import Told
 from receiver.observe.tasks.state import Facts, State, status_for
-from receiver.quarantine.refusal import GIVEN_UP
-from receiver.quarantine.rows import Entry
+from receiver.quarantine.refusal import GIVEN_UP_SUFFIX
+from receiver.quarantine.rows import QuarantineEntry
 from receiver.records.quarantine import State as Keeping
 
 NOW, EARLIER, LATER = datetime(2026, 1, 2, tzinfo=UTC), "2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"
@@ -33,7 +33,9 @@ def body(state, **delivery):
 
 def refusal(state=Keeping.OPEN, detail=CAUSE, times_seen=1):
     at = NOW.replace(tzinfo=None)
-    return Entry(ID, Outcome.HANDLER_FAILED, state, times_seen, at, ID, ID, detail, at, "", None, None, "key", "x")
+    return QuarantineEntry(
+        ID, Outcome.HANDLER_FAILED, state, times_seen, at, ID, ID, detail, at, "", None, None, "key", "x"
+    )
 
 
 FAILING = {"cause": f"handler_failed: {CAUSE}"}
@@ -60,7 +62,7 @@ CASES = {
         "retry cancel",
     ),
     "failed for good, and removed from Orbit": (
-        {"refusal": refusal(Keeping.DISCARDED, CAUSE + GIVEN_UP)},
+        {"refusal": refusal(Keeping.DISCARDED, CAUSE + GIVEN_UP_SUFFIX)},
         "failed",
         "retry",
     ),

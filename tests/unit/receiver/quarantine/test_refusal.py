@@ -7,14 +7,14 @@ import pytest
 from orbit.protocol.errors import InvalidValue
 from receiver.app.exactly_once import CELERY, hand_back
 from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.quarantine.refusal import DETAIL_LENGTH, Refusal, cause_in, different, split_detail
+from receiver.quarantine.refusal import DETAIL_LENGTH, RefusedEvent, delivery_cause, differing_members, split_detail
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 
 
 def test_an_invalid_event_is_kept_with_those_ids_that_are_valid() -> None:
     text = f'{{"event_id":"{an_id(1)}","result":"secret","task_id":7}}'
-    refused = Refusal.of("d", text, Outcome.INVALID, InvalidValue("event.task_id", "must be an id"))
+    refused = RefusedEvent.from_error("d", text, Outcome.INVALID, InvalidValue("event.task_id", "must be an id"))
     assert (refused.event_id, refused.task_id, refused.reason) == (an_id(1), None, Outcome.INVALID)
     assert (refused.text, refused.detail) == (text, "event.task_id: must be an id")
     assert "secret" not in repr(refused)
@@ -22,14 +22,14 @@ def test_an_invalid_event_is_kept_with_those_ids_that_are_valid() -> None:
 
 def test_members_differ_by_their_text() -> None:
     one, other = an_event(1, result=1, error_code=None), an_event(1, event_type="task.failed", result=2)
-    assert different(one.text, one.text) == []
-    assert different(one.text, other.text) == ["error_code", "event_type", "result", "state"]
+    assert differing_members(one.text, one.text) == []
+    assert differing_members(one.text, other.text) == ["error_code", "event_type", "result", "state"]
 
 
-def failure(error: Exception, versions: str = CELERY) -> Refusal:
+def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
     event = make_event(hand_back(an_id(1), versions, {}), task_id=an_id(1))
     failed = HandlerFailed(event.event_id, "Error", "shop.py:7", None, "a text: of ours", error)
-    return Refusal.of("d", event, Outcome.HANDLER_FAILED, failed)
+    return RefusedEvent.from_error("d", event, Outcome.HANDLER_FAILED, failed)
 
 
 def test_only_the_message_of_a_celery_body_is_kept_and_it_stays_out_of_the_detail() -> None:
@@ -51,4 +51,4 @@ def test_any_message_fits_the_column(error: Exception) -> None:
 
 @pytest.mark.parametrize("detail", ["Error at a.py:7", "Error at a.py:7: a text", "handler_failed: Error at a.py:7"])
 def test_a_detail_gives_the_cause_that_orbit_has(detail: str) -> None:
-    assert cause_in(Outcome.HANDLER_FAILED, detail) == "handler_failed: Error at a.py:7"
+    assert delivery_cause(Outcome.HANDLER_FAILED, detail) == "handler_failed: Error at a.py:7"

@@ -8,7 +8,7 @@ from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
 from receiver.settings import find_wrong_settings
-from receiver.setup.advice import for_problem, for_subscription, too_much
+from receiver.setup.advice import excess_privileges, for_problem, for_subscription
 
 
 def test_every_setting_of_the_server_has_its_own_advice() -> None:
@@ -67,4 +67,4 @@ def test_only_a_wrong_subscription_is_created_again() -> None:
     ],
 )
 def test_privileges_that_a_receiver_does_not_need(grant: str, found: list[str]) -> None:
-    assert too_much(["GRANT USAGE ON *.* TO `u`@`%`", grant], "inbox")[:4] == found
+    assert excess_privileges(["GRANT USAGE ON *.* TO `u`@`%`", grant], "inbox")[:4] == found

@@ -37,8 +37,8 @@ from receiver.observe.page.views import page as serve
 from receiver.observe.tally import PERIOD_S, Tally
 from receiver.observe.waiting import count_waiting
 from receiver.outbox.relay import Relay
-from receiver.quarantine.keeper import Keeper
-from receiver.quarantine.refusal import Refusal
+from receiver.quarantine.keeper import QuarantineWriter
+from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
 from receiver.records.event_sql import OLDER, STORED
 from receiver.records.queries import Queries, Tables
@@ -103,7 +103,7 @@ class Scene:
                 quarantine=(
                     quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id)
                 ),
-                keeper=Keeper(quarantine),
+                keeper=QuarantineWriter(quarantine),
                 lanes=lanes,
                 database=self.health,
                 loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
@@ -121,7 +121,9 @@ class Scene:
         """Put an event into the quarantine for which the handler has failed."""
         event = an_event(event_id=likely_id(number), task_id=likely_id(number + 100))
         text = msgspec.json.encode(msgspec.json.decode(event.text) | {"key": key, "handler": "pay"}, order="sorted")
-        refused = Refusal.of(likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail))
+        refused = RefusedEvent.from_error(
+            likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail)
+        )
         async with Lane(self.settings.dsn) as lane:
             await Quarantine(lane, **self.settings.scope).keep(refused)
 
@@ -208,7 +210,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
     scene.busy(50_000, 3, refused=12)
     await scene.refuse(99, f"ValueError: {BAD}", key="<b>key</b>")
     quarantine = Quarantine(receiver.lane(), consumer_name=NAME, queue_id=api.queue_id)
-    wrong = Refusal(
+    wrong = RefusedEvent(
         delivery_id=likely_id(98),
         reason=Outcome.EVENT_CONFLICT,
         detail=BAD,

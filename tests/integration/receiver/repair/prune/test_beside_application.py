@@ -8,10 +8,10 @@ from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.config.retention import Retention
 from receiver.repair.prune.removal import BATCH_BYTES
-from receiver.repair.prune.retention import Remover
+from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
 from tests.support.receiver.commands import ran
@@ -39,10 +39,10 @@ async def remove(request, tmp_path, node, credentials, receiver):
         assert answer.code == 0, answer
 
     async def retention():
-        settings = await located(load_consume_settings(variables))
+        settings = await with_subscription(load_consume_settings(variables))
         async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
             days = Retention(finished=timedelta(days=2), failed=timedelta(days=2))
-            await Remover(client, lanes, settings, Fence(settings).check).run_once(days)
+            await RetentionJob(client, lanes, settings, Fence(settings).check).run_once(days)
 
     return {"prune": prune, "retention": retention}[request.param]
 

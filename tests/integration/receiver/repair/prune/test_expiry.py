@@ -11,7 +11,7 @@ from orbit.sdk import OrbitClient
 from receiver.celery.messages import large
 from receiver.records.outbox.rows import Outbox
 from receiver.repair.prune import expiry
-from receiver.repair.prune.leftovers import Leftovers
+from receiver.repair.prune.leftovers import LeftoverCleanup
 from receiver.testing import run_tasks
 from tests.support.database.binlog import transaction_sizes
 from tests.support.processes.waiting import eventually
@@ -59,7 +59,7 @@ def variables(tmp_path, node, credentials, receiver):
 
 
 async def test_a_row_goes_when_it_has_expired_unless_it_is_locked(results, receiver, monkeypatch):
-    monkeypatch.setattr(expiry, "PAGE", 1)
+    monkeypatch.setattr(expiry, "PAGE_SIZE", 1)
     kept, locked, forgotten = [await results.run(echo.s(number)) for number in range(3)]
     await to_thread(forgotten.forget)
     await results.sql("UPDATE receiver_results SET due_at = '2001-01-01'")
@@ -121,10 +121,10 @@ async def test_a_message_that_was_written_beforehand_waits_for_its_task(results,
     await results.run(text.s(MIB) | length_of.s())
     rows = await results.sql("SELECT operation_key FROM receiver_outbox WHERE handler = %s", large.LARGE_HANDLER)
     async with OrbitClient.from_environment(variables) as client:
-        leftovers = Leftovers(client, results.lane, results.commit)
+        leftovers = LeftoverCleanup(client, results.lane, results.commit)
 
         async def is_left():
-            await leftovers.date_bodies()
+            await leftovers.start_aging_bodies()
             await results.sql(
                 "UPDATE receiver_outbox SET operation_key = 'away' WHERE handler = %s", large.LARGE_HANDLER
             )

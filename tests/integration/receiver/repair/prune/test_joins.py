@@ -8,7 +8,7 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from receiver.repair.prune import joins, retention
-from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.dependencies import Dependencies
 from tests.integration.receiver.repair.prune.test_retention import (  # noqa: F401 - fixtures
     NOTHING,
     ONLY_FAILED,
@@ -102,7 +102,7 @@ async def test_keys_count_before_a_receiver_has_made_their_join(shop, receiver):
     await shop.commit(*(jobs.moody.statement(["ok"], key=f"k{number}") for number in range(8)))
     await shop.commit(*(jobs.moody.statement(["ok"], after=[f"k{number}"]) for number in range(7)))
     async with Lane(receiver.dsns.run, name="test") as lane:
-        assert await Awaited(lane, "0" * 32).among(f"k{one}" for one in range(1, 8)) == {
+        assert await Dependencies(lane, "0" * 32).needed_keys(f"k{one}" for one in range(1, 8)) == {
             f"k{one}" for one in range(1, 7)
         }
 

@@ -23,13 +23,13 @@ def variables(tmp_path, node, credentials, receiver):
 
 @pytest.mark.parametrize("state", ["blocked", "waiting", "refused", "submitted"])
 async def test_a_revocation_stays_while_a_task_within_its_reach_is_open(variables, receiver, shop, monkeypatch, state):  # noqa: F811
-    monkeypatch.setattr(leftovers, "PAGE", 1)
+    monkeypatch.setattr(leftovers, "PAGE_SIZE", 1)
     for days in (1, 90, 110, 200, 201):
         await receiver.sql(f"INSERT INTO receiver_revocations VALUES ('id', '{days}', '', NULL, {DAYS_AGO(days)})")
     await shop.commit(jobs.moody.statement(["ok"], key="reminder"))
     async with OrbitClient.from_environment(variables) as client, Lane(receiver.dsns.admin, name="test") as lane:
         queue_id = client.credentials.queue_id
-        remover = leftovers.Leftovers(client, lane, partial(lane.run, budget_s=10))
+        remover = leftovers.LeftoverCleanup(client, lane, partial(lane.run, budget_s=10))
 
         async def left():
             await remover.remove_revocations(await Outbox(lane, queue_id).now())

@@ -12,8 +12,8 @@ from orbit.sdk import OrbitClient
 from receiver.records import messages as first_time_sql
 from receiver.repair import RepairRefused
 from receiver.repair.prune import messages
-from receiver.repair.prune.messages import BATCH, OldMessages
-from receiver.repair.prune.retention import Remover
+from receiver.repair.prune.messages import BATCH_SIZE, OldMessages
+from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_rows_examined import examined
@@ -91,7 +91,7 @@ async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_
         given = {"ORBIT_RECEIVER_DSN": run.render(), "RECEIVER_RETENTION": "7d"} | chosen
         settings = load_consume_settings(variables | given)
         async with OrbitClient.from_environment(variables) as client, LanePool(run, 2, name="test") as lanes:
-            await Remover(client, lanes, settings, Fence(settings).check).remove_messages()
+            await RetentionJob(client, lanes, settings, Fence(settings).check).remove_messages()
 
     run = receiver.dsns.run
     await add(receiver, young=34)
@@ -155,16 +155,16 @@ async def test_an_open_batch_holds_up_no_new_message_and_no_copy_of_a_young_one(
 
 async def test_the_work_follows_the_old_rows_in_small_transactions(receiver, monkeypatch):
     monkeypatch.setattr(messages, "COUNTED_AT_ONCE", 100)
-    old, dsn, reads = 3 * BATCH + 1, receiver.dsns.admin, {}
+    old, dsn, reads = 3 * BATCH_SIZE + 1, receiver.dsns.admin, {}
     await add_many(receiver, "old", old, days=40)
-    await add_many(receiver, "young", 30 * BATCH, days=1)
+    await add_many(receiver, "young", 30 * BATCH_SIZE, days=1)
     async with Lane(dsn, name="test") as lane, examined(dsn, reads, "count", (" receiver_messages",)):
         assert await OldMessages(lane, MONTH).count() == old
     assert reads["count"] < 5 * old
     async with transaction_sizes(dsn) as sizes, examined(dsn, reads, "removal", (" receiver_messages",)):
         assert await remove(dsn) == old
-    assert (len(sizes), len(await left(receiver))) == (4, 30 * BATCH)
-    assert reads["removal"] < BATCH  # the searches are repeated afterwards, when only young rows are left
+    assert (len(sizes), len(await left(receiver))) == (4, 30 * BATCH_SIZE)
+    assert reads["removal"] < BATCH_SIZE  # the searches are repeated afterwards, when only young rows are left
 
 
 async def test_keys_that_only_look_alike_stay(receiver):

@@ -12,17 +12,17 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from receiver.inbox.outcome import Applied, EventConflict
-from receiver.quarantine.refusal import Refusal
-from receiver.quarantine.retry import retry
+from receiver.quarantine.refusal import RefusedEvent
+from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql
 from receiver.repair import RepairRefused
 from receiver.repair.prune import prune as module
 from receiver.repair.prune import removal
-from receiver.repair.prune.prune import Pruned, Pruner
-from receiver.repair.verify.examine import examine
-from receiver.repair.verify.reading import Reader
-from receiver.repair.verify.rebuild import rebuild
+from receiver.repair.prune.prune import PruneCounts, Pruner
+from receiver.repair.verify.examine import find_faults
+from receiver.repair.verify.reading import TableReader
+from receiver.repair.verify.rebuild import rebuild_views
 from receiver.repair.verify.rules import Scope
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import NAME, PATIENT
@@ -41,9 +41,9 @@ def pruner(dsn: DSN) -> Pruner:
     return Pruner(dsn, consumer_name=NAME, queue_id=QUEUE)
 
 
-async def shortened(receiver: Bench, before: datetime = LATER, **given: Any) -> Pruned:
+async def shortened(receiver: Bench, before: datetime = LATER, **given: Any) -> PruneCounts:
     async with pruner(receiver.dsns.run) as one:
-        pruned = await one.results(before, **{"without": (), "dry_run": False, **given})
+        pruned = await one.prune_results(before, **{"without": (), "dry_run": False, **given})
     await unlocked(receiver)
     return pruned
 
@@ -55,19 +55,19 @@ async def unlocked(receiver: Bench) -> None:
 
 
 async def problems(receiver: Bench) -> set[tuple[str, str | None]]:
-    async with Reader(receiver.dsns.run) as reader:
+    async with TableReader(receiver.dsns.run) as reader:
         return {
             (str(fault.problem), fault.event_id)
             for scope in await reader.scopes()
-            async for faults in examine(reader, scope)
+            async for faults in find_faults(reader, scope)
             for fault in faults
             if fault.problem != "two_ends"  # the tasks of these tests succeed again and again
         }
 
 
 async def mended(receiver: Bench) -> tuple[int, int]:
-    async with Reader(receiver.dsns.run) as reader:
-        return (await rebuild(reader, receiver.lane(), Scope(NAME, QUEUE)))[:2]
+    async with TableReader(receiver.dsns.run) as reader:
+        return (await rebuild_views(reader, receiver.lane(), Scope(NAME, QUEUE)))[:2]
 
 
 async def test_without_its_result_an_event_is_still_known_and_its_view_stays(receiver: Bench) -> None:
@@ -78,13 +78,13 @@ async def test_without_its_result_an_event_is_still_known_and_its_view_stays(rec
     views = await receiver.views()
     would = await shortened(receiver, dry_run=True)
     assert (would.events, (await receiver.inbox())[0]["event"]) == (1, first.text)
-    assert await shortened(receiver, without={first.event_id}) == Pruned()
-    assert await shortened(receiver, datetime(2020, 1, 1)) == Pruned()  # noqa: DTZ001 - as MySQL has it
+    assert await shortened(receiver, without={first.event_id}) == PruneCounts()
+    assert await shortened(receiver, datetime(2020, 1, 1)) == PruneCounts()  # noqa: DTZ001 - as MySQL has it
     pruned = await shortened(receiver)
     assert pruned == would
     assert (pruned.events, pruned.saved_bytes > 300) == (1, True)
     assert "xxx" not in (await receiver.inbox())[0]["event"]
-    assert await shortened(receiver) == Pruned()
+    assert await shortened(receiver) == PruneCounts()
 
     # Orbit sends everything once more.
     known = Applied(applied=True, duplicate=True)
@@ -131,12 +131,12 @@ async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(rece
         an_id(5, kind="c"),
     )
     async with pruner(deleting) as one:
-        before = await one.before(timedelta(days=30), None)
-        assert (await one.tasks(before, dry_run=True)).views == 4
+        before = await one.cutoff(timedelta(days=30), None)
+        assert (await one.prune_tasks(before, dry_run=True)).views == 4
         assert len(await receiver.views()) == 5
-        removed = await one.tasks(before, dry_run=False)
+        removed = await one.prune_tasks(before, dry_run=False)
         assert (removed.events, removed.views) == (8, 4)
-        assert await one.before(timedelta(days=30), before - timedelta(days=1)) == before - timedelta(days=1)
+        assert await one.cutoff(timedelta(days=30), before - timedelta(days=1)) == before - timedelta(days=1)
     assert [view["task_id"] for view in await receiver.views()] == [an_id(5, kind="c")]
     assert await problems(receiver) == set()
 
@@ -150,27 +150,27 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
     store, quarantine = receiver.store(), Quarantine(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
     for number, event in enumerate((stored, waiting, discarded), 1):
         conflict = EventConflict(event.event_id, "0" * 64, event.sha256)
-        await quarantine.keep(Refusal.of(an_id(number, kind="d"), event, conflict.outcome, conflict))
+        await quarantine.keep(RefusedEvent.from_error(an_id(number, kind="d"), event, conflict.outcome, conflict))
     for event in (stored, recorded, discarded):
         await store.apply(event)
     await quarantine.discard(an_id(3, kind="d"))
 
     async with pruner(deleting) as one:
-        assert (await one.tasks(LATER, dry_run=False)).views == 2
+        assert (await one.prune_tasks(LATER, dry_run=False)).views == 2
 
     # The event that waits for a person is still compared with the one that was stored.
     assert [view["task_id"] for view in await receiver.views()] == [recorded.task_id]
-    assert [entry.delivery_id for entry in await quarantine.waiting(10)] == [an_id(2, kind="d")]
-    assert await retry(store, quarantine, an_id(1, kind="d")) is None
+    assert [entry.delivery_id for entry in await quarantine.list_open(10)] == [an_id(2, kind="d")]
+    assert await retry_event(store, quarantine, an_id(1, kind="d")) is None
     with pytest.raises(EventConflict):
-        await retry(store, quarantine, an_id(2, kind="d"))
+        await retry_event(store, quarantine, an_id(2, kind="d"))
 
 
 async def test_without_the_privilege_nothing_is_deleted(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1))
     async with pruner(receiver.dsns.run) as one:
         with pytest.raises(NotCommitted) as raised:
-            await one.tasks(LATER, dry_run=False)
+            await one.prune_tasks(LATER, dry_run=False)
     assert raised.value.errno == 1142
     assert len(await receiver.views()) == 1
 
@@ -191,7 +191,7 @@ async def test_pruning_while_events_arrive_again_and_again(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each event arrives twice, in any order, while results are removed in small batches. Each is applied once."""
-    monkeypatch.setattr(removal, "BATCH", 5)
+    monkeypatch.setattr(removal, "BATCH_SIZE", 5)
     tasks, versions = 40, 3
     events = [
         an_event(versions * task + version, task_id=an_id(task, kind="c"), version=version + 1, result="x" * 99)
@@ -237,12 +237,12 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
 async def test_a_check_finds_nothing_while_whole_tasks_go(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(removal, "BATCH", 3)
+    monkeypatch.setattr(removal, "BATCH_SIZE", 3)
     store = receiver.store()
     for number in range(90):
         await store.apply(an_event(number, task_id=an_id(number // 3, kind="c"), version=number % 3 + 1))
     async with pruner(deleting) as one, asyncio.TaskGroup() as group:
-        removing = group.create_task(one.tasks(LATER, dry_run=False))
+        removing = group.create_task(one.prune_tasks(LATER, dry_run=False))
         while not removing.done():
             assert await problems(receiver) == set()
             assert (await mended(receiver))[1] == 0
@@ -260,7 +260,7 @@ async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
     given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "before": LATER, "after": "0" * 32}
     ids = [f"{number:032X}" for number in range(1000, 1100)]
     given |= {"event_ids": ids, "task_ids": ids, "event_id": ids[0], "event": "", "event_sha256": ""}
-    given |= {"all": False, "most": module.PAGE}
+    given |= {"all": False, "most": module.PAGE_SIZE}
     for statement, most in (
         (event_sql.DUE_PAGE, None), (event_sql.READ, 100), (event_sql.SHORTEN, 1),
         (event_sql.LOCK, 100), (event_sql.REMOVE, 100),

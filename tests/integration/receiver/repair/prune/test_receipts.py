@@ -11,7 +11,7 @@ from receiver.config.retention import Retention
 from receiver.records.histories import PAGE
 from receiver.repair import RepairRefused
 from receiver.repair.prune import receipts
-from receiver.repair.prune.retention import Remover
+from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
@@ -35,7 +35,7 @@ async def kept(desk):
 
 async def kept_after(desk, retention, lanes=None):
     async with desk.connect() as (settings, client, *_):
-        await Remover(client, lanes or desk.lanes, settings, Fence(settings).check).run_once(retention)
+        await RetentionJob(client, lanes or desk.lanes, settings, Fence(settings).check).run_once(retention)
     return await kept(desk)
 
 
@@ -159,7 +159,7 @@ async def test_only_those_who_use_once_need_the_table_and_delete_on_it(desk, set
 
     await sql(desk.dsn, "DROP TABLE receiver_receipts")
     async with desk.connect() as (settings, client, *_):
-        await Remover(client, desk.lanes, settings, Fence(settings).check).run_once(NOTHING)
+        await RetentionJob(client, desk.lanes, settings, Fence(settings).check).run_once(NOTHING)
     assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
 
 

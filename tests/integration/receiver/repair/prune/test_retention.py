@@ -16,12 +16,12 @@ from receiver.records import event_sql
 from receiver.records.access import Rows
 from receiver.repair import RepairRefused
 from receiver.repair.prune import horizon, removal, sweep
-from receiver.repair.prune.needs import lacks
-from receiver.repair.prune.retention import Remover
+from receiver.repair.prune.requirements import find_unmet_requirements
+from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from receiver.restore.loss import LossCheck
 from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import located
+from receiver.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
 from tests.support.platform.nodes import fresh_credentials
@@ -58,7 +58,7 @@ class Site:
         return await admin.sql(self._platform_dsn, query, *values)
 
     async def remove(self, retention):
-        await Remover(self.client, self.lanes, self.settings, Fence(self.settings).check).run_once(retention)
+        await RetentionJob(self.client, self.lanes, self.settings, Fence(self.settings).check).run_once(retention)
 
     async def keys(self):
         """The keys of the tasks that each place has."""
@@ -89,7 +89,7 @@ class Site:
 
     async def assert_no_loss(self):
         check = LossCheck(self.client, self.lanes, self.settings.scope, self.settings.subscription_id)
-        assert (await check.missing(), await check.gone.find()) == ([], [])
+        assert (await check.find_missing(), await check.permanent_losses.find()) == ([], [])
 
 
 def everywhere(*keys):
@@ -112,7 +112,7 @@ async def working(variables):
 @pytest.fixture
 async def site(variables, shop, platform_dsn):  # noqa: F811
     async with working(variables):
-        settings = await located(load_consume_settings(variables))
+        settings = await with_subscription(load_consume_settings(variables))
         async with (
             OrbitClient(settings.url, settings.credentials) as client,
             LanePool(settings.dsn, 4, name="test") as lanes,
@@ -136,7 +136,7 @@ def events_read(monkeypatch):
 
 
 async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site, monkeypatch):
-    monkeypatch.setattr(sweep, "PAGE", 1)
+    monkeypatch.setattr(sweep, "PAGE_SIZE", 1)
     await site.run(review="raise", failed="fail", a="ok", b="ok")
 
     await site.remove(Retention(finished=timedelta(hours=1), failed=timedelta(days=1)))
@@ -168,7 +168,7 @@ async def test_a_failure_and_a_review_go_with_their_successful_retry(site, monke
 
 async def test_a_history_whose_row_the_application_has_locked_stays_until_the_next_pass(site, receiver, monkeypatch):
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
-    monkeypatch.setattr(removal, "BATCH", 1)
+    monkeypatch.setattr(removal, "BATCH_SIZE", 1)
     await site.run(a="ok", known="fail", z="ok")
     retry = await site.retry(await site.task_id("known"), "ok")
 
@@ -219,7 +219,7 @@ async def test_a_task_goes_with_the_event_of_its_review_once_that_is_resolved(si
 
 @pytest.mark.long
 async def test_a_result_that_waited_for_a_repair_is_stored_although_later_tasks_are_gone(site, monkeypatch):
-    monkeypatch.setattr(horizon, "MARGIN", timedelta(milliseconds=1))
+    monkeypatch.setattr(horizon, "CLOCK_MARGIN", timedelta(milliseconds=1))
     await site.shop.sql("ALTER TABLE notes ADD CONSTRAINT defect CHECK (task_key <> 'late')")
     await site.run(early="ok")
     await site.shop.commit(jobs.moody.statement(["ok"], key="late"))
@@ -272,7 +272,7 @@ async def test_what_waits_for_its_history_is_only_read_again_by_a_thorough_pass(
     await site.retry(first, "ok")
     failed = await site.retry(first, "fail")
 
-    remover = Remover(site.client, site.lanes, site.settings, Fence(site.settings).check)
+    remover = RetentionJob(site.client, site.lanes, site.settings, Fence(site.settings).check)
     for _ in range(3):
         await remover.run_once(ONLY_FAILED)
     assert (len(events_read), len(await site.views())) == (3, 3)
@@ -384,6 +384,6 @@ async def test_an_older_node_is_named(variables, monkeypatch):
 
     settings = load_consume_settings(variables)
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name="test") as lane:
-        assert await lacks(client, lane) == []
+        assert await find_unmet_requirements(client, lane) == []
         monkeypatch.setattr(client, "get_removal", unknown_route)
-        assert ["too old" in one.what for one in await lacks(client, lane)] == [True]
+        assert ["too old" in one.what for one in await find_unmet_requirements(client, lane)] == [True]

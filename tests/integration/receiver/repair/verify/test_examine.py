@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from receiver.repair.verify.examine import examine
-from receiver.repair.verify.reading import LARGE, PAGE, Reader
-from receiver.repair.verify.rebuild import rebuild
+from receiver.repair.verify.examine import find_faults
+from receiver.repair.verify.reading import LARGE_EVENT_BYTES, PAGE_SIZE, TableReader
+from receiver.repair.verify.rebuild import rebuild_views
 from receiver.repair.verify.rules import Scope
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -34,25 +34,25 @@ async def fill(receiver: Bench) -> None:
         an_event(2, task_id=SEVERAL, version=2, event_type="task.needs_review"),
         an_event(3, task_id=SEVERAL, version=5, result=msgspec.Raw(b"[1.50]")),
         an_event(4, task_id=SEVERAL, version=4, event_type="task.failed"),
-        an_event(5, task_id=BIG, result="x" * (LARGE + 1)),
+        an_event(5, task_id=BIG, result="x" * (LARGE_EVENT_BYTES + 1)),
     ):
         await store.apply(event)
 
 
-async def found(receiver: Bench, *, counted: int = PAGE) -> Found:
-    async with Reader(receiver.dsns.run) as reader:
+async def found(receiver: Bench, *, counted: int = PAGE_SIZE) -> Found:
+    async with TableReader(receiver.dsns.run) as reader:
         return {
             (str(fault.problem), fault.task_id, fault.event_id)
             for scope in await reader.scopes()
-            async for faults in examine(reader, scope, counted=counted)
+            async for faults in find_faults(reader, scope, counted=counted)
             for fault in faults
             if fault.problem != "two_ends"  # the tasks of these tests succeed again and again
         }
 
 
 async def mended(receiver: Bench, *, task_id: str | None = None) -> tuple[int, int]:
-    async with Reader(receiver.dsns.run, task_id=task_id) as reader:
-        return (await rebuild(reader, receiver.lane(), SCOPE))[:2]
+    async with TableReader(receiver.dsns.run, task_id=task_id) as reader:
+        return (await rebuild_views(reader, receiver.lane(), SCOPE))[:2]
 
 
 VIEW = f"UPDATE receiver_task_views SET {{}} WHERE task_id = '{SEVERAL}'"

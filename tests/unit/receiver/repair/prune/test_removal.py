@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from receiver.repair.prune.removal import OldEvent, OldView, removable
+from receiver.repair.prune.removal import OldEvent, OldView, plan_removal
 
 
 def event(name: str, task: str = "t", *, applied: bool = True) -> OldEvent:
@@ -10,23 +10,25 @@ def event(name: str, task: str = "t", *, applied: bool = True) -> OldEvent:
 
 
 def test_the_only_event_goes_with_its_view() -> None:
-    assert removable([event("a")], {"t": OldView("a", 1, old=True)}) == (["a"], ["t"], {})
+    assert plan_removal([event("a")], {"t": OldView("a", 1, old=True)}) == (["a"], ["t"], {})
 
 
 def test_all_events_of_a_task_go_together_when_they_are_all_there() -> None:
-    found = removable([event("c"), event("a"), event("b"), event("s", applied=False)], {"t": OldView("c", 3, old=True)})
+    found = plan_removal(
+        [event("c"), event("a"), event("b"), event("s", applied=False)], {"t": OldView("c", 3, old=True)}
+    )
     assert (sorted(found.events), found.views, found.counts) == (["a", "b", "c", "s"], ["t"], {})
 
 
 def test_the_last_event_waits_for_the_others() -> None:
-    assert removable([event("c"), event("a")], {"t": OldView("c", 3, old=True)}) == (["a"], [], {"t": 2})
-    assert removable([event("c")], {"t": OldView("c", 2, old=True)}) == ([], [], {})
+    assert plan_removal([event("c"), event("a")], {"t": OldView("c", 3, old=True)}) == (["a"], [], {"t": 2})
+    assert plan_removal([event("c")], {"t": OldView("c", 2, old=True)}) == ([], [], {})
 
 
 def test_a_task_that_has_changed_lately_keeps_everything() -> None:
     view = {"t": OldView("b", 2, old=False)}
-    assert removable([event("a"), event("s", applied=False)], view) == ([], [], {})
+    assert plan_removal([event("a"), event("s", applied=False)], view) == ([], [], {})
 
 
 def test_without_a_view_only_an_event_that_was_never_applied_goes() -> None:
-    assert removable([event("a"), event("s", applied=False)], {}) == (["s"], [], {})
+    assert plan_removal([event("a"), event("s", applied=False)], {}) == (["s"], [], {})

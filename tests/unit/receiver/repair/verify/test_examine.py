@@ -6,17 +6,17 @@ import random
 
 import pytest
 
-from receiver.repair.verify.examine import PLACES, Balance
+from receiver.repair.verify.examine import BUCKETS, CountBalance
 from tests.support.wire.events import an_id
 
-TASKS = [an_id(number, kind="c") for number in range(2 * PLACES)]
+TASKS = [an_id(number, kind="c") for number in range(2 * BUCKETS)]
 """So many that most places have several."""
 
 
 @pytest.mark.long
 def test_the_order_does_not_matter_and_every_wrong_number_is_noticed() -> None:
     chance = random.Random(1)
-    balance = Balance()
+    balance = CountBalance()
     numbers = {task_id: chance.randrange(1, 4) for task_id in TASKS}
     for task_id, number in numbers.items():
         balance.add(task_id, -number)
@@ -38,7 +38,7 @@ def test_the_order_does_not_matter_and_every_wrong_number_is_noticed() -> None:
 
 @pytest.mark.parametrize("times", [1, -1, 2**40])
 def test_one_task_alone_never_fits_with_a_wrong_number(times: int) -> None:
-    balance = Balance()
+    balance = CountBalance()
     for task_id in TASKS[:1000]:
         balance.add(task_id, times)
         assert not balance.fits(task_id)

@@ -15,10 +15,10 @@ import msgspec
 from orbit.protocol.json.values import parse_time
 from receiver.records import state
 from receiver.records.access import if_migrated
-from receiver.restore.deliveries import frozen
-from receiver.restore.excused import read_excuses
-from receiver.setup.binding import unless_older
-from receiver.setup.names import names_of
+from receiver.restore.deliveries import fetch_events
+from receiver.restore.exemptions import read_exemptions
+from receiver.setup.binding import none_if_unsupported
+from receiver.setup.names import read_names
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
 
-MOST: Final = 500
+MAX_RECORDED_IDS: Final = 500
 """The note holds at most this many missing ids, and twice as many dismissed ones. One id is enough to report a loss."""
 
 
-class _Note(msgspec.Struct, frozen=True):
+class _LossRecord(msgspec.Struct, frozen=True):
     missing: tuple[str, ...] = ()
     dismissed: tuple[str, ...] = ()
 
 
-class Gone:
+class PermanentLosses:
     """Finds the acknowledged events of one subscription that neither the inbox nor Orbit has.
 
     The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
@@ -57,20 +57,22 @@ class Gone:
         """Return the ids of lost events that Orbit has removed too. More may be lost than Orbit can name."""
         return (await self._compare())[1]
 
-    async def note(self, missing: Sequence[str] = ()) -> list[str]:
+    async def record(self, missing: Sequence[str] = ()) -> list[str]:
         """Like `find`, but also record the ids in `receiver_state`.
 
         `missing` has lost events that Orbit still has. They are recorded too, in case Orbit removes them before a
         replay.
         """
         before, gone, kept = await self._compare()
-        await self._save(before, _Note(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MOST], before.dismissed))
+        await self._save(
+            before, _LossRecord(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MAX_RECORDED_IDS], before.dismissed)
+        )
         return gone
 
     async def dismiss(self) -> list[str]:
         """Like `find`, but also record the events as dismissed, so that they are not reported again."""
         before, gone, kept = await self._compare()
-        await self._save(before, _Note(tuple(kept), (*gone, *before.dismissed)[: 2 * MOST]))
+        await self._save(before, _LossRecord(tuple(kept), (*gone, *before.dismissed)[: 2 * MAX_RECORDED_IDS]))
         return gone
 
     async def removed_until(self) -> str | None:
@@ -78,13 +80,13 @@ class Gone:
 
         The inbox cannot be compared with Orbit for their events.
         """
-        page = await unless_older(self._client.list_replay(self._subscription_id, task_id="0" * 32))
+        page = await none_if_unsupported(self._client.list_replay(self._subscription_id, task_id="0" * 32))
         return None if page is None else page.removed_until or None
 
-    async def _compare(self) -> tuple[_Note, list[str], list[str]]:
+    async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored note, the lost events that Orbit has removed, and the lost events that it still has."""
-        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _Note()
-        removed = await unless_older(self._client.list_removed(self._subscription_id))
+        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _LossRecord()
+        removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
         times: dict[str, datetime | None] = {
             one.event_id: parse_time(one.occurred_at, "occurred_at") for one in (removed.entries if removed else ())
         }
@@ -92,21 +94,21 @@ class Gone:
         times |= dict.fromkeys(note.missing)
         if not times:
             return note, [], []
-        names = await names_of(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        excuses = await read_excuses(self._lanes, self._scope, names.others, times)
+        names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
+        excuses = await read_exemptions(self._lanes, self._scope, names.others, times)
         absent = [one for one, at in times.items() if not excuses.of(one, at) and not excuses.removed(at)]
         absent = [one for one in absent if one not in note.dismissed]
-        kept = {event.event_id async for event in frozen(self._client, self._subscription_id, absent)}
+        kept = {event.event_id async for event in fetch_events(self._client, self._subscription_id, absent)}
         return note, [one for one in absent if one not in kept], [one for one in absent if one in kept]
 
-    async def _load(self, transaction: Transaction) -> _Note:
-        return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_Note)
+    async def _load(self, transaction: Transaction) -> _LossRecord:
+        return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
-    async def _save(self, before: _Note, note: _Note) -> None:
+    async def _save(self, before: _LossRecord, note: _LossRecord) -> None:
         if note != before and await state.usable(self._lanes) is None:
             await self._lanes.run(partial(self._write, before, note), budget_s=state.CALL_S)
 
-    async def _write(self, before: _Note, note: _Note, transaction: Transaction) -> None:
+    async def _write(self, before: _LossRecord, note: _LossRecord, transaction: Transaction) -> None:
         stored = await state.setdefault(transaction, self._scope, self._name, "{}")
-        if msgspec.json.decode(stored, type=_Note) == before:  # otherwise, another process has just changed it
+        if msgspec.json.decode(stored, type=_LossRecord) == before:  # otherwise, another process has just changed it
             await state.write(transaction, self._scope, self._name, msgspec.json.encode(note).decode())

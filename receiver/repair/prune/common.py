@@ -12,7 +12,7 @@ from orbit.sdk import TaskState
 from receiver.records.access import Rows
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.rows import CALL_S, Outbox
-from receiver.repair.prune.removal import batches
+from receiver.repair.prune.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -33,7 +33,7 @@ class Commit(Protocol):
         """Return what `work` has returned, after the COMMIT."""
 
 
-async def paced(step: Awaitable[T]) -> T:
+async def run_paced(step: Awaitable[T]) -> T:
     """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
     begun = time.monotonic()
     done = await step
@@ -41,13 +41,13 @@ async def paced(step: Awaitable[T]) -> T:
     return done
 
 
-async def outbox_batches(rows: Rows, entries: Sequence[Entry]) -> list[list[Entry]]:
+async def split_outbox_entries(rows: Rows, entries: Sequence[Entry]) -> list[list[Entry]]:
     """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
     size_of = await outbox.sizes(rows, [one.key for one in entries])
-    return list(batches((one, size_of[one.key]) for one in entries))
+    return list(split_into_batches((one, size_of[one.key]) for one in entries))
 
 
-async def can_run(client: OrbitClient, key: str) -> bool:
+async def can_still_run(client: OrbitClient, key: str) -> bool:
     """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
     page = await client.find_tasks(key)
     return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)
@@ -67,5 +67,5 @@ class Cleanup:
         self._outbox = Outbox(lane, self._queue_id)
 
     async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
-        while await paced(self._commit(delete)):
+        while await run_paced(self._commit(delete)):
             pass

@@ -29,17 +29,17 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from receiver.records.outbox.rows import Entry
-    from receiver.repair.prune.tasks import Described
+    from receiver.repair.prune.tasks import EventInfo
 
 
-class Awaited:
+class Dependencies:
     """Reads the members of one queue. Without their tables, there are none. Raises NotCommitted. Safe to cancel."""
 
     def __init__(self, lane: Lane | LanePool, queue_id: str) -> None:
         self._queue_id = queue_id
         self._rows = Rows(lane, {"queue_id": queue_id}, CALL_S)
 
-    async def among(self, keys: Iterable[str]) -> set[str]:
+    async def needed_keys(self, keys: Iterable[str]) -> set[str]:
         """Return those of these keys whose rows must stay."""
         if not (wanted := set(keys)):
             return set()
@@ -48,14 +48,14 @@ class Awaited:
         members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
         return found.union((key for (key,) in members), await keys_with_receipts(self._rows, wanted))
 
-    async def events(self, events: Sequence[Described]) -> list[Described]:
+    async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
         """Return those of these events that must stay, with their views."""
-        staying = await self.among(key for one in events for key in one.keys)
+        staying = await self.needed_keys(key for one in events for key in one.keys)
         return [one for one in events if one.keys & staying]
 
-    async def without(self, entries: Sequence[Entry]) -> list[Entry]:
+    async def removable_entries(self, entries: Sequence[Entry]) -> list[Entry]:
         """Leave out the rows of the outbox that must stay."""
-        staying = await self.among(one.key for one in entries)
+        staying = await self.needed_keys(one.key for one in entries)
         return [one for one in entries if one.key not in staying]
 
     async def _in_requests(self, wanted: set[str], queue_id: str) -> set[str]:
@@ -68,7 +68,7 @@ class Awaited:
                     found |= wanted.intersection(after.decode(text).keys)
         return found
 
-    async def holding(self, most: int) -> list[str]:
+    async def find_blocking_failures(self, most: int) -> list[str]:
         """Return up to `most` keys of the tasks whose ends hold another task, and which a person can so repair.
 
         Those that have held one longest come first, because Orbit would remove them first.

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
 
 
-class Excuses(NamedTuple):
+class Exemptions(NamedTuple):
     """The reasons why events need not be stored: they are stored already, discarded, or pruned.
 
     This covers the receiver's current name and its earlier ones.
@@ -42,9 +42,9 @@ class Excuses(NamedTuple):
         return "pruned" if self.pruned_until and occurred_at and occurred_at <= self.pruned_until else None
 
 
-async def read_excuses(
+async def read_exemptions(
     lanes: Lane | LanePool, scope: Mapping[str, str], earlier_names: Sequence[str], event_ids: Collection[str]
-) -> Excuses:
+) -> Exemptions:
     """Find out which of these events are stored or discarded, and up to when tasks were pruned.
 
     Raises NotCommitted. Safe to cancel.
@@ -62,4 +62,6 @@ async def read_excuses(
             # Only after the inbox: a prune records its time before it removes rows.
             times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_S)))
             removals.append(await if_migrated(lanes.read(partial(removed_until, scope=one), budget_s=CALL_S)))
-    return Excuses(stored, discarded, max(filter(None, times), default=None), max(filter(None, removals), default=None))
+    return Exemptions(
+        stored, discarded, max(filter(None, times), default=None), max(filter(None, removals), default=None)
+    )

@@ -14,7 +14,7 @@ from receiver.config.retention import RETENTION_VARIABLE
 from receiver.records import event_sql, state
 from receiver.records.access import Rows
 from receiver.records.privileges import delete_nothing
-from receiver.setup.binding import unless_older
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
@@ -27,50 +27,50 @@ _PERMISSIONS: Final = (Permission.QUEUES_MANAGE, Permission.TASKS_READ)
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 
 
-class Lack(NamedTuple):
+class UnmetRequirement(NamedTuple):
     """Something that is missing, and what to do about it."""
 
     what: str
     todo: str
 
 
-_OLD_NODE: Final = Lack("Orbit's node is too old to remove tasks for a receiver", "upgrade all nodes")
+_OLD_NODE: Final = UnmetRequirement("Orbit's node is too old to remove tasks for a receiver", "upgrade all nodes")
 
 
-async def lacks(client: OrbitClient, lane: Lane) -> list[Lack]:
+async def find_unmet_requirements(client: OrbitClient, lane: Lane) -> list[UnmetRequirement]:
     """Return all that is missing. Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel."""
-    return [*await _of_orbit(client), *await _of_database(lane)]
+    return [*await _unmet_in_orbit(client), *await _unmet_in_database(lane)]
 
 
-async def require_needs(client: OrbitClient, lane: Lane) -> None:
-    """Raise SettingsError if anything is missing, and otherwise the errors of `lacks`. Safe to cancel."""
-    if found := await lacks(client, lane):
+async def check_requirements(client: OrbitClient, lane: Lane) -> None:
+    """Raise SettingsError if anything is missing, and otherwise the errors of `find_unmet_requirements`. Safe to cancel."""
+    if found := await find_unmet_requirements(client, lane):
         problems = ". ".join(f"{one.what}; {one.todo}" for one in found)
         raise SettingsError(RETENTION_VARIABLE, f"cannot be applied: {problems}. To keep all tasks, set it to off")
 
 
-async def _of_orbit(client: OrbitClient) -> list[Lack]:
-    if (granted := await unless_older(client.get_permissions())) is None:
+async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
+    if (granted := await none_if_unsupported(client.get_permissions())) is None:
         return [_OLD_NODE]
     if lacking := [with_option(one) for one in _PERMISSIONS if one not in granted.permissions]:
         todo = "make a new one with `orbit-admin credentials create`, and add these options"
-        return [Lack(f"the credential lacks {', '.join(lacking)}", todo)]
-    return [_OLD_NODE] if await unless_older(client.get_removal(client.credentials.queue_id)) is None else []
+        return [UnmetRequirement(f"the credential lacks {', '.join(lacking)}", todo)]
+    return [_OLD_NODE] if await none_if_unsupported(client.get_removal(client.credentials.queue_id)) is None else []
 
 
-async def _of_database(lane: Lane) -> list[Lack]:
+async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
     found = []
     fetch = Rows(lane, {}, state.CALL_S).fetch
-    errors = {table: await _error_of_delete(lane, table) for table in _TABLES}
+    errors = {table: await _try_delete(lane, table) for table in _TABLES}
     if missing := [table for table, errno in errors.items() if errno == NO_SUCH_TABLE]:
-        found.append(Lack(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
+        found.append(UnmetRequirement(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
     if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
-        found.append(Lack(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
+        found.append(UnmetRequirement(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
     if obstacle := await state.usable(lane):
-        found.append(Lack(obstacle, "run `receiver migrate`, and let the account use the table"))
+        found.append(UnmetRequirement(obstacle, "run `receiver migrate`, and let the account use the table"))
     indexes = dict(await fetch(event_sql.INDEXES))
     return found + [
-        Lack(f"receiver_inbox lacks the index {name}", f"as an administrator, run: {create}")
+        UnmetRequirement(f"receiver_inbox lacks the index {name}", f"as an administrator, run: {create}")
         for name, create in _INDEXES.items()
         if name not in indexes
     ]
@@ -83,7 +83,7 @@ async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> 
     return f"as an administrator, run: GRANT {privileges} ON {database}.* TO {user}@{host}"
 
 
-async def _error_of_delete(lane: Lane, table: str) -> int | None:
+async def _try_delete(lane: Lane, table: str) -> int | None:
     """Try to delete no row. Unlike a list of grants, this also covers roles and wildcards."""
     try:
         await lane.run(partial(Transaction.execute, statement=delete_nothing(table)), budget_s=state.CALL_S)

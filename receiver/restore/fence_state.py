@@ -18,13 +18,13 @@ LATE_ACKS_S: Final = 60.0
 
 
 @dataclass(slots=True)
-class Memory:
+class FenceState:
     """What a process has seen since the last start or replay that it knows of. `seen` is the last good reading."""
 
     seen: Reading
     restoring: bool = False
     """Whether a restore was noticed. No reading takes this back, because a dump can hold any row."""
-    shut_out: bool = False
+    access_denied: bool = False
     """Whether the server has refused the account since `seen`, as one that has come back empty does."""
     paused_at: datetime | None = None
     """The fence's time when its row last said `paused`."""
@@ -43,10 +43,10 @@ class Memory:
             self.restoring = True
         elif now.paused:
             self.restoring, self.paused_at = True, now.raised_at
-        elif now.raised_at < before.raised_at and (now.server_run == before.server_run or self.shut_out):
+        elif now.raised_at < before.raised_at and (now.server_run == before.server_run or self.access_denied):
             self.restoring = True
         elif not self.restoring and (now.server_run != self.seen.server_run or now.raised_at >= self.seen.raised_at):
-            self.seen, self.shut_out = now, False
+            self.seen, self.access_denied = now, False
 
     def note_complete(self, now_s: float) -> None:
         """Record that the database has every acknowledged event. `now_s` is a monotonic time."""

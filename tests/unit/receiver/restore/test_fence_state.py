@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from receiver.records.fence import Reading
-from receiver.restore.memory import Memory
+from receiver.restore.fence_state import FenceState
 
 
 def reading(level, *, run="first", number=100, paused=False):
@@ -15,8 +15,8 @@ def reading(level, *, run="first", number=100, paused=False):
 SEEN = reading(10)
 
 
-def after(*readings, shut_out=False):
-    memory = Memory(SEEN, shut_out=shut_out)
+def after(*readings, access_denied=False):
+    memory = FenceState(SEEN, access_denied=access_denied)
     for one in readings:
         memory.note(memory.seen, one)
     return memory
@@ -28,8 +28,10 @@ def after(*readings, shut_out=False):
         pytest.param(after(reading(10), reading(11)), id="raised"),
         pytest.param(after(reading(10, run="second")), id="restart"),
         pytest.param(after(reading(5, run="second"), reading(6, run="second")), id="failover to a replica that lags"),
-        pytest.param(after(reading(10, run="second"), shut_out=True), id="restart with a wrong password"),
-        pytest.param(after(reading(10), reading(5, run="second"), shut_out=True), id="failover after a wrong password"),
+        pytest.param(after(reading(10, run="second"), access_denied=True), id="restart with a wrong password"),
+        pytest.param(
+            after(reading(10), reading(5, run="second"), access_denied=True), id="failover after a wrong password"
+        ),
     ],
 )
 def test_this_is_no_restore(memory):
@@ -56,7 +58,7 @@ def test_a_fence_that_goes_back_after_a_failover_is_a_restore():
 
 
 def test_a_lower_fence_on_a_server_that_lacked_the_account_is_a_restore():
-    assert after(reading(5, run="second"), shut_out=True).restoring
+    assert after(reading(5, run="second"), access_denied=True).restoring
 
 
 def test_an_instance_that_has_missed_the_restore_does_not_end_it_by_raising_the_fence():

@@ -42,24 +42,24 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient, Task
 
-AT_ONCE: Final = 50
+BATCH_SIZE: Final = 50
 """So many tasks are compared at a time. Each has its two payloads in memory."""
-PATIENCE_S: Final = 30.0
+RETRY_FOR_S: Final = 30.0
 
 SUPERSEDED: Final = "a replay has sent this chord again, but its members belong to the first one"
 
-_GROUP: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
+_GROUP_ID: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
 """A member names its group in a header. An earlier step of a member names it in its body, which is JSON in a string."""
 
 
-class Compared(NamedTuple):
+class ComparisonCounts(NamedTuple):
     """How many tasks now wait for a person, and how many had other arguments than those in Orbit."""
 
     held: int = 0
     changed: int = 0
 
 
-async def compare_derived(client: OrbitClient, lanes: LanePool) -> Compared:
+async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
     """Decide about the rows that replays have written for the client's queue, also those of an interrupted one.
 
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
@@ -69,26 +69,26 @@ async def compare_derived(client: OrbitClient, lanes: LanePool) -> Compared:
     async for page in Outbox(lanes, own).pages(RowState.REFUSED):
         # Only the credential of another queue can ask for that queue's tasks.
         keys = [one.key for one in page if is_unchecked(one.reason) and one.queue_id in {own, NO_QUEUE}]
-        for start in range(0, len(keys), AT_ONCE):
-            found = await _compare(client, lanes, page[0].queue_id, keys[start : start + AT_ONCE])
+        for start in range(0, len(keys), BATCH_SIZE):
+            found = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
             held, others = held + found.held, others + found.changed
-    return Compared(held, others)
+    return ComparisonCounts(held, others)
 
 
-async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> Compared:
+async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> ComparisonCounts:
     own, why = client.credentials.queue_id, UNKNOWN
     try:
-        known = await _in_orbit(client, keys)
+        known = await _fetch_tasks(client, keys)
     except HTTPError as error:
         if error.code != ErrorCode.PERMISSION_DENIED:
             raise
         known, why = {}, NOT_ASKED
     unknown = [key for key in keys if key not in known]
     requests = await Rows(lanes, {}, CALL_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
-    others = [key for key, request in requests if _differs(request, known[key])]
+    others = [key for key, request in requests if _has_other_arguments(request, known[key])]
     if groups := {one for key, request in requests for one in groups_only_in(request, bytes(known[key].payload))}:
         # First, because the rows are not compared again once they are recorded.
-        await if_migrated(lanes.run_again(partial(give_up, groups), budget_s=CALL_S))
+        await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_S))
 
     async def record(transaction: Transaction) -> None:
         if unknown:
@@ -105,16 +105,16 @@ async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Se
 
     await lanes.run_again(record, budget_s=CALL_S)
     changed.warn(others)
-    return Compared(len(unknown), len(others))
+    return ComparisonCounts(len(unknown), len(others))
 
 
-async def _in_orbit(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
+async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
     """Return the tasks that Orbit has, by their keys."""
     found: dict[str, Task] = {}
 
     async def find(key: str) -> None:
-        for first in (await patiently(partial(client.find_tasks, key, limit=1), PATIENCE_S)).tasks:
-            found[key] = await patiently(partial(client.get_task, first.task_id), PATIENCE_S)
+        for first in (await patiently(partial(client.find_tasks, key, limit=1), RETRY_FOR_S)).tasks:
+            found[key] = await patiently(partial(client.get_task, first.task_id), RETRY_FOR_S)
 
     try:
         async with asyncio.TaskGroup() as group:
@@ -125,7 +125,7 @@ async def _in_orbit(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]
     return {key: found[key] for key in keys if key in found}
 
 
-def _differs(request: bytes, first: Task) -> bool:
+def _has_other_arguments(request: bytes, first: Task) -> bool:
     try:
         return not same_arguments(task_in(request, first.queue_id), first)
     except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
@@ -139,10 +139,10 @@ def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
     """
     with suppress(KeyMissing, Damaged):
         replayed, first = append_plaintexts(replayed), append_plaintexts(first)
-    return {group.decode() for group in _GROUP.findall(replayed) if group not in first}
+    return {group.decode() for group in _GROUP_ID.findall(replayed) if group not in first}
 
 
-async def give_up(groups: Collection[str], tx: Transaction) -> None:
+async def discard_chords(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
     for join in await changes.lock(tx, [chord_join_id(one) for one in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}

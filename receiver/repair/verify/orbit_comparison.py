@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import DeliveryState
 from receiver.repair.verify.rules import Fault, Problem
-from receiver.restore.deliveries import delivery_pages, frozen
-from receiver.restore.lost_tasks import MayNotAsk, lost_tasks
-from receiver.setup.binding import unless_older
+from receiver.restore.deliveries import delivery_pages, fetch_events
+from receiver.restore.lost_tasks import CannotReadTasks, find_lost_tasks
+from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.sdk import Event, OrbitClient
     from receiver.records.outbox.rows import Outbox
-    from receiver.repair.verify.reading import Reader
+    from receiver.repair.verify.reading import TableReader
     from receiver.repair.verify.rules import Scope, View
     from receiver.restore.loss import LossCheck
 
@@ -30,27 +30,29 @@ LEASED deliveries by itself, and DISCARDED ones are not wanted."""
 
 _ID: Final = re.compile("[0-9a-f]{32}")
 
-_LOST: Final = "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
+_TASK_LOST_DETAIL: Final = (
+    "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
+)
 
 
-async def compare(
-    client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope, check: LossCheck
+async def compare_inbox(
+    client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope, check: LossCheck
 ) -> AsyncIterator[list[Fault]]:
     """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
     Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
     an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.
     """
-    kept = await unless_older(client.list_replay(subscription_id))
+    kept = await none_if_unsupported(client.list_replay(subscription_id))
     if kept is None:
         yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
-    if gone := await check.gone.find():
+    if gone := await check.permanent_losses.find():
         detail = f"at least {len(gone)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
         yield [Fault(Problem.NOT_COMPARED, f"{detail}; see: receiver status", event_id=gone[0])]
     async for deliveries in delivery_pages(client, subscription_id):
         over = [one for one in deliveries if one.state in _DETAILS]
-        recorded = await reader.recorded(scope, [one.event_id for one in over])
-        unwanted = await check.unwanted([one.event_id for one in over if one.event_id not in recorded])
+        recorded = await reader.stored_event_ids(scope, [one.event_id for one in over])
+        unwanted = await check.find_exempt([one.event_id for one in over if one.event_id not in recorded])
         faults = {
             one.event_id: Fault(
                 Problem.NOT_STORED, _DETAILS[one.state], event_id=one.event_id, delivery_id=one.delivery_id
@@ -58,12 +60,12 @@ async def compare(
             for one in over
             if one.event_id not in recorded and one.event_id not in unwanted
         }
-        async for event in frozen(client, subscription_id, [] if kept is None else list(faults)):
+        async for event in fetch_events(client, subscription_id, [] if kept is None else list(faults)):
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
         yield list(faults.values())
     if kept is not None:
-        async for found in _views(client, subscription_id, reader, scope):
+        async for found in _compare_views(client, subscription_id, reader, scope):
             yield found
 
 
@@ -72,25 +74,27 @@ async def compare_outbox(
 ) -> AsyncIterator[list[Fault]]:
     """Yield a fault for each lost task, page by page. Raises OrbitError and NotCommitted. Safe to cancel."""
     try:
-        async for page in lost_tasks(client, outbox, removed_until):
-            yield [Fault(Problem.TASK_LOST, _LOST, one.task_id, key=one.key) for one in page]
-    except MayNotAsk as error:
+        async for page in find_lost_tasks(client, outbox, removed_until):
+            yield [Fault(Problem.TASK_LOST, _TASK_LOST_DETAIL, one.task_id, key=one.key) for one in page]
+    except CannotReadTasks as error:
         yield [Fault(Problem.NOT_COMPARED, str(error))]
 
 
-async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope) -> AsyncIterator[list[Fault]]:
+async def _compare_views(
+    client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
+) -> AsyncIterator[list[Fault]]:
     # An earlier subscription may have filled the same tables.
     others = {one.subscription_id for one in (await client.list_subscriptions()).subscriptions} - {subscription_id}
-    async for views in reader.each_view(scope, again=True):
+    async for views in reader.view_pages(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
         faults = []
         for source in (subscription_id, *others):
-            async for event in frozen(client, source, list(unknown)):
-                if (view := unknown.pop(event.event_id, None)) and not _agrees(view, event):
+            async for event in fetch_events(client, source, list(unknown)):
+                if (view := unknown.pop(event.event_id, None)) and not _view_matches(view, event):
                     detail = "the view differs from Orbit's copy of its event"
                     faults.append(Fault(Problem.VIEW_DIFFERS, detail, view.task_id, event.event_id, key=event.key))
         if unknown:
-            about = await reader.about(scope, unknown)
+            about = await reader.keys_and_times(scope, unknown)
             # Asked afterwards, because retention goes on meanwhile. Without their Z, these times sort as text.
             removed_until = (await client.list_replay(subscription_id, task_id=views[0].task_id)).removed_until or ""
             unread = {view.task_id for event_id, view in unknown.items() if event_id not in about}
@@ -105,7 +109,7 @@ async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scop
         yield faults
 
 
-def _agrees(view: View, event: Event) -> bool:
+def _view_matches(view: View, event: Event) -> bool:
     digest = None if event.result is None else hashlib.sha256(event.result.encode()).hexdigest()
     ours = (view.task_id, view.task_version, view.state, view.result_sha256)
     return ours == (event.task_id, event.task_version, event.state, digest)
