@@ -16,7 +16,7 @@ from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import log_end, reason
 from receiver.commands.ignored import warn_of_ignored
-from receiver.consume.run import consume, locate
+from receiver.consume.run import consume, resolve_subscription
 from receiver.django.config import from_running_django
 from receiver.settings import SETTINGS_ERRORS, from_arguments, warn_of_weak_tls
 
@@ -132,7 +132,7 @@ class Receiver:
         # An allowance belongs to one event loop, and this start may be in another one than the last.
         settings = replace(self._settings, allowance=Allowance(self._settings.allowance.most))
         try:
-            settings = await locate(settings)
+            settings = await resolve_subscription(settings)
             await consume(settings, self._shutdown, while_ready=ready)
         except Exception as error:
             log_end(error, settings.subscription_id)

@@ -13,7 +13,7 @@ from receiver.commands.ignored import warn_of_ignored
 from receiver.commands.run import FAILURE, fail, read_settings, run
 from receiver.commands.serving import page_of
 from receiver.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume, locate
+from receiver.consume.run import DRAIN_S, consume, resolve_subscription
 from receiver.settings import load_consume_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
 
     async def find() -> None:
         nonlocal settings
-        settings = await locate(settings)
+        settings = await resolve_subscription(settings)
 
     async def work() -> bool:
         with shutdown_signals(DRAIN_S, _late) as shutdown:

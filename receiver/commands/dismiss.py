@@ -10,8 +10,8 @@ from orbit.terminal.lines import printable
 from receiver.commands.run import connected, say, with_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
-from receiver.observe.beat import BeatRows
-from receiver.observe.stalls.internal import cancelled_chords
+from receiver.observe.beat import BeatStore
+from receiver.observe.stalls.internal import find_cancelled_chords
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_S
@@ -31,9 +31,9 @@ async def dismiss(settings: ConsumeSettings) -> None:
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
         chords = await dismiss_lost(lane, settings.credentials.queue_id)
-        cancelled = await cancelled_chords(client, lane, settings.subscription_id)
+        cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)
         chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
-        schedule = await BeatRows(lane, settings.scope, budget_s=CALL_S).dismiss()
+        schedule = await BeatStore(lane, settings.scope, budget_s=CALL_S).dismiss()
     if gone:
         say(f"at least {len(gone)} lost results")
     for one in found:

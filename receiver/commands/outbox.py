@@ -18,7 +18,7 @@ from orbit.terminal.shell import option
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.flows import repairs
 from receiver.flows.reading import Flow, FlowReader
-from receiver.observe.find import with_progress
+from receiver.observe.find import add_flow_progress
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
 from receiver.settings import load_settings
@@ -49,7 +49,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
             async for page in rows.pages(*(RowState if everything else (*_OPEN, RowState.BLOCKED))):
                 unseen = [one for one in page if (one.key, one.queue_id) not in blocked]
                 blocked.update((one.key, one.queue_id) for one in unseen if one.state == RowState.BLOCKED)
-                for entry in await with_progress(flows, unseen):
+                for entry in await add_flow_progress(flows, unseen):
                     out.members(members_of(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 

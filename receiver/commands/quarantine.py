@@ -31,10 +31,10 @@ from receiver.app.definition import App
 from receiver.commands.errors import explain_error
 from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
 from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
-from receiver.consume.run import NOT_AVAILABLE
+from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
-from receiver.observe.backlog import cause_of
+from receiver.observe.backlog import delivery_cause
 from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import differing_members, explain_refusal
 from receiver.quarantine.retry import retry_event as apply_again
@@ -248,7 +248,7 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
             await check_binding(client, lane, settings)
             return await client.get_subscription(settings.subscription_id)
     except (TransportError, HTTPError) as error:
-        if isinstance(error, HTTPError) and error.status not in NOT_AVAILABLE:
+        if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
             raise
         # A repair must not wait for Orbit. The events were delivered to this name and database, which has them.
         await check_binding(None, lane, settings)
@@ -271,7 +271,7 @@ async def _discard_copies(
     chosen = {
         one.delivery_id: one
         for one in await list_tried_deliveries(client, subscription_id)
-        if one.delivery_id in delivery_ids or (cause is not None and cause_of(one, discarded) == cause)
+        if one.delivery_id in delivery_ids or (cause is not None and delivery_cause(one, discarded) == cause)
     }
     await results.add_missing_rows(client, subscription_id, rows, chosen.values())
     await rows.discard(*chosen)

@@ -141,16 +141,18 @@ async def _warn_of_dangers(
 ) -> None:
     """Warn if the replay may double the user's rows or leave them out, and record that for `status`."""
     if settings.handler is None:
-        await mistakes.note_handler(lane, settings, ())
+        await mistakes.record_configured_handler(lane, settings, ())
         return
-    usual = await mistakes.usual_handler(lane, settings)
+    usual = await mistakes.read_configured_handler(lane, settings)
     if usual and usual != UNNAMED_HANDLER and not is_handler_named(settings.handler, usual):
         _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
     earlier = (await read_names(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
-    if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
+    if source is not ReplaySource.ACKNOWLEDGED and (
+        other := await mistakes.find_receiver_with_same_handler(lane, settings, earlier)
+    ):
         _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
-        await mistakes.note(lane, settings, MistakeKind.SAME_HANDLER, other)
+        await mistakes.record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
 
 
 def _confirm(danger: str) -> None:

@@ -21,7 +21,7 @@ from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.handler.function import is_handler_named
 from receiver.inbox.outcome import HandlerFailed
-from receiver.observe.mistakes import usual_handler
+from receiver.observe.mistakes import read_configured_handler
 from receiver.records import state
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import SubjectIndex
@@ -70,7 +70,7 @@ async def _reprocess(
             await check_essentials(lane)
             if reason := await state.usable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
-            if is_handler_named(function, await usual_handler(lane, settings) or ""):
+            if is_handler_named(function, await read_configured_handler(lane, settings) or ""):
                 say(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
                     " rows or adds to a number, that is done a second time"

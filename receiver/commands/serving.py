@@ -28,10 +28,10 @@ def page_of(address: Address | None) -> ServePage | None:
     access = _access_to(address)
     try:
         with needing("web"):
-            from receiver.observe.page.views import page
+            from receiver.observe.page.views import serve_pages
     except MissingExtra as error:
         fail(f"--page {error}", USAGE)
-    return partial(page, access)
+    return partial(serve_pages, access)
 
 
 def dashboard_of(address: Address | None, *, has_buttons: bool) -> ServePage | None:
@@ -46,10 +46,10 @@ def dashboard_of(address: Address | None, *, has_buttons: bool) -> ServePage | N
         fail(f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN} or {_TOKEN}_FILE", USAGE)
     try:
         with needing("web"):
-            from receiver.dashboard.worker import page
+            from receiver.dashboard.worker import serve_pages
     except MissingExtra as error:
         fail(f"--page {error}", USAGE)
-    return partial(page, access)
+    return partial(serve_pages, access)
 
 
 def _access_to(address: Address) -> Access:

@@ -31,8 +31,15 @@ from receiver.commands.reading import (
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.commands.tasks import say_state
 from receiver.flows.reading import FlowReader
-from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
-from receiver.observe.flows import progress_of
+from receiver.observe.find import (
+    FailedResult,
+    NoKeyIndex,
+    add_flow_progress,
+    find_events_by_key,
+    find_failed_results,
+    summarize_event,
+)
+from receiver.observe.flow_problems import describe_progress
 from receiver.records.body import Body, body_of
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
@@ -85,7 +92,7 @@ async def show_task(
     }
     found = {name: word(value) for name, value in row.items()}
     if last:
-        told, names = members(told_by(last[0])), ("error_code", "key", "handler", "retry_of", "labels")
+        told, names = members(summarize_event(last[0])), ("error_code", "key", "handler", "retry_of", "labels")
         found |= {name: told[name] for name in names if msgspec.json.decode(told[name])}
         found |= damage("event", last[0].event, is_object=True)
     if view.result is not None:
@@ -131,7 +138,7 @@ async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> Non
             return
         rows = await Outbox(lane, queue_id).keyed(flow.join.key or "")
     row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
-    Printer(as_json).members(row | {"reason": word(progress_of(flow))})
+    Printer(as_json).members(row | {"reason": word(describe_progress(flow))})
     await say_state(settings, typed)
     _missing(settings, f"task {printable(typed)}", known=True)
 
@@ -144,7 +151,7 @@ async def _in_outbox(settings: Settings, key: str) -> Entry | None:
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         rows = await outbox.keyed(key)
-        rows = await with_progress(
+        rows = await add_flow_progress(
             FlowReader(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
         )
     return min(rows, key=lambda one: one.state == RowState.SUBMITTED, default=None)
@@ -154,7 +161,7 @@ async def _last_task(settings: Settings, queries: Queries, key: str, sent: Entry
     """Return the id of the last task with this key that has a stored result, or an empty text."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            events = [told_by(one) for one in await by_key(queries, client, key)]
+            events = [summarize_event(one) for one in await find_events_by_key(queries, client, key)]
     except NoKeyIndex as error:
         if sent is None:
             raise
@@ -181,7 +188,7 @@ async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> lis
     for one in await with_discards(await rows.search(task_id, key)):
         cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is State.DISCARDED else "")
         failed.append(FailedResult(one.delivery_id, one.task_id, one.key, one.handler, cause))
-    asking = partial(failed_in_orbit, task_id=task_id, key=key)
+    asking = partial(find_failed_results, task_id=task_id, key=key)
     failed = failed or await ask_orbit(asking, "it is not known whether Orbit has a failed result of this task") or []
     for result in failed:
         names = {name: word(value) for name, value in result._asdict().items() if value}

@@ -23,20 +23,19 @@ from orbit.terminal.printer import Printer
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
-from receiver.observe.survey import CHECKS, Survey, answered
-from receiver.observe.survey import survey as survey_with
-from receiver.observe.tasks.reader import Reader
-from receiver.observe.tasks.state import State
-from receiver.observe.tasks.summary import summary_of, verdict_on
-from receiver.observe.waiting import is_queue_paused, read_causes, reviews_in, unstarted_in
+from receiver.observe.survey import CHECKS_KEY, Survey, result_or_reason, run_survey
+from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
+from receiver.observe.tasks.reader import TaskReader
+from receiver.observe.tasks.state import DisplayState
+from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.runtime.monitor import Address
-    from receiver.observe.tasks.queues import Queues
-    from receiver.observe.tasks.summary import Summary
+    from receiver.observe.tasks.queues import QueueDirectory
+    from receiver.observe.tasks.summary import TasksOverview
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 5.0
@@ -114,16 +113,16 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             is_queue_paused(client, ANSWER_S),
             _tasks(settings, client),
         )
-    found, wrong, silent = dict(surveyed.fields), list(surveyed.problems), surveyed.silent
+    found, wrong, silent = dict(surveyed.fields), list(surveyed.problems), surveyed.unanswered
     if causes is not None:
-        reviews, unstarted = reviews_in(causes), unstarted_in(causes)
-        found["tasks_needing_review"] = reviews.open
-        if reviews.capped:
+        reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
+        found["tasks_needing_review"] = reviews.tasks
+        if reviews.is_capped:
             found["tasks_needing_review_capped"] = True
-        found["tasks_not_started"] = unstarted.open
-        if unstarted.capped:
+        found["tasks_not_started"] = unstarted.tasks
+        if unstarted.is_capped:
             found["tasks_not_started_capped"] = True
-        if unstarted.open:
+        if unstarted.tasks:
             found["tasks_not_started_command"] = as_typed(unstarted.command)
     found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
     if paused:  # no problem, because a person has wanted it
@@ -133,11 +132,11 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         summary, queues = tasks
         if queues.paused:
             found["paused_queues"] = sorted(queues.paused)
-        if failed := [one for one in summary.groups if one.state is State.FAILED]:
+        if failed := [one for one in summary.groups if one.state is DisplayState.FAILED]:
             found["tasks_failed"] = sum(one.count for one in failed)
         if any(one.is_capped for one in failed):
             found["tasks_failed_capped"] = True
-        found["verdict"] = verdict_on(surveyed.all_problems, summary, surveyed.warnings).sentence
+        found["verdict"] = decide_verdict(surveyed.all_problems, summary, surveyed.warnings).sentence
     found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
     if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
         lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].missing_keys}
@@ -154,26 +153,26 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
 async def survey(settings: ConsumeSettings, http: Address | None) -> Survey:
     """Ask the running receiver, the database and Orbit."""
     async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
-        return await survey_with(settings, client, lanes, await answered(query_running_receiver(http)))
+        return await run_survey(settings, client, lanes, await result_or_reason(query_running_receiver(http)))
 
 
 def _lanes(settings: ConsumeSettings) -> LanePool:
     return LanePool(settings.dsn, 2, name="receiver-status")
 
 
-async def _tasks(settings: ConsumeSettings, client: OrbitClient) -> tuple[Summary, Queues] | None:
+async def _tasks(settings: ConsumeSettings, client: OrbitClient) -> tuple[TasksOverview, QueueDirectory] | None:
     """As for `read_causes`, a failure is no problem here."""
     with suppress(OrbitError, DatabaseError, TimeoutError):
         async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
-            reader = await Reader.open(settings, client, lanes)
-            return await summary_of(reader), reader.queues
+            reader = await TaskReader.open(settings, client, lanes)
+            return await read_summary(reader), reader.queues
     return None
 
 
 async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
     """Read a running receiver's /readyz and /metrics. Raises OSError and HTTPException.
 
-    Return the fields to print, with the readiness checks under the key CHECKS, or a message if it is no receiver.
+    Return the fields to print, with the readiness checks under the key CHECKS_KEY, or a message if it is no receiver.
     """
     if http is None:
         return {}
@@ -194,7 +193,7 @@ def _read_instance(ready: bytes, page: bytes) -> dict[str, Any]:
     applied_at = samples["receiver_last_applied_timestamp_seconds",]
     events = {outcome.value: int(samples["receiver_events_total", outcome.value]) for outcome in Outcome}
     return {
-        CHECKS: {name: None if problem == "ok" else problem for name, problem in health["checks"].items()},
+        CHECKS_KEY: {name: None if problem == "ok" else problem for name, problem in health["checks"].items()},
         "receiver": health["status"],
         "last_applied_at": format_time(datetime.fromtimestamp(applied_at, UTC)) if applied_at else None,
         "unconfirmed_now": int(samples["receiver_unconfirmed_events",]),

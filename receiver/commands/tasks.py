@@ -21,11 +21,11 @@ from orbit.terminal.printer import Printer
 from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import say, with_settings
 from receiver.handler.call import HANDLER_VARIABLE
-from receiver.observe.flows import HELD
-from receiver.observe.tasks.history import find
-from receiver.observe.tasks.lists import Filter, page_of
-from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
-from receiver.observe.tasks.state import State
+from receiver.observe.flow_problems import HELD
+from receiver.observe.tasks.history import find_task
+from receiver.observe.tasks.lists import TaskFilter, read_page
+from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
+from receiver.observe.tasks.state import DisplayState
 from receiver.settings import SETTINGS_ERRORS, load_consume_settings
 from receiver.setup.subscribe import with_subscription
 
@@ -37,7 +37,11 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 _Field: TypeAlias = Literal["name", "queue"]
-_NEEDY: Final = (Filter(state=State.NEEDS_REVIEW), Filter(cause=HELD), Filter(state=State.FAILED))
+_NEEDY: Final = (
+    TaskFilter(state=DisplayState.NEEDS_REVIEW),
+    TaskFilter(cause=HELD),
+    TaskFilter(state=DisplayState.FAILED),
+)
 
 
 @with_settings(load_consume_settings)
@@ -53,10 +57,10 @@ async def tasks(
     """Print the tasks in these states, or those that need a person."""
     configure_logging("WARNING")
     out = Printer(as_json, columns=("id", "name", "state", "cause", "arguments"))
-    in_states = [Filter(state=State(state)) for state in dict.fromkeys(states)] or _NEEDY
+    in_states = [TaskFilter(state=DisplayState(state)) for state in dict.fromkeys(states)] or _NEEDY
     printed = 0
     async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
-        reader = await Reader.open(settings, client, lanes)
+        reader = await TaskReader.open(settings, client, lanes)
         names, queues = await _values(reader, "name", names), await _values(reader, "queue", queues)
         lists = [
             dataclasses.replace(wanted, name=name, queue=queue)
@@ -72,7 +76,7 @@ async def tasks(
                 printed += 1
 
 
-async def _values(reader: Reader, field: _Field, given: Sequence[str]) -> list[str]:
+async def _values(reader: TaskReader, field: _Field, given: Sequence[str]) -> list[str]:
     """Return the values of --name or --queue, and warn of those that nothing has. A real name can have a comma."""
     values: list[str] = []
     for text in filter(None, given):
@@ -89,7 +93,7 @@ async def _values(reader: Reader, field: _Field, given: Sequence[str]) -> list[s
     return values
 
 
-def _known(reader: Reader, field: _Field) -> set[str]:
+def _known(reader: TaskReader, field: _Field) -> set[str]:
     """Return the names that workers have told Orbit."""
     queues = reader.queues
     if field == "queue":
@@ -97,17 +101,17 @@ def _known(reader: Reader, field: _Field) -> set[str]:
     return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
 
 
-async def _exists(reader: Reader, field: _Field, value: str) -> bool:
+async def _exists(reader: TaskReader, field: _Field, value: str) -> bool:
     """A sender can also use a name that no worker knows."""
-    stored, wanted = (name_of(value), Filter(name=value)) if field == "name" else (value, Filter(queue=value))
-    return stored in _known(reader, field) or bool((await page_of(reader, wanted, 1)).tasks)
+    stored, wanted = (name_of(value), TaskFilter(name=value)) if field == "name" else (value, TaskFilter(queue=value))
+    return stored in _known(reader, field) or bool((await read_page(reader, wanted, 1)).tasks)
 
 
-async def _all_in(reader: Reader, lists: list[Filter]) -> AsyncIterator[Task]:
+async def _all_in(reader: TaskReader, lists: list[TaskFilter]) -> AsyncIterator[Task]:
     for wanted in lists:
         positions = None
         while positions is None or positions:
-            page = await page_of(reader, wanted, FOUND_MAX, positions)
+            page = await read_page(reader, wanted, FOUND_MAX, positions)
             positions = page.next
             for task in page.tasks:
                 yield task
@@ -138,11 +142,11 @@ def _lanes(settings: Settings) -> LanePool:
 async def say_state(settings: Settings, text: str) -> None:
     """Say on stderr what the dashboard says of a task. `show` must also work without Orbit, so a failure is none."""
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
-        async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
+        async with asyncio.timeout(QUERY_TIMEOUT_S), _lanes(settings) as lanes:
             variables = {name: one for name, one in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
             whole = await with_subscription(load_consume_settings(variables))
             async with OrbitClient(whole.url, whole.credentials) as client:
-                task = await find(await Reader.open(whole, client, lanes), text)
+                task = await find_task(await TaskReader.open(whole, client, lanes), text)
         if task is not None:
             status, worker = task.status, task.facts.run and task.facts.run.task.worker
             parts = [f"{task.name} {task.id}: {status.state.value}", status.cause, status.detail]

@@ -23,7 +23,7 @@ from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
 from receiver.commands.errors import explain_error
 from receiver.commands.reload import drain_on_request
 from receiver.commands.run import read_settings, run
-from receiver.consume.run import NOT_AVAILABLE
+from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
 from receiver.records.state import CALL_S
@@ -112,7 +112,7 @@ async def _outage_of_orbit(settings: Settings) -> str | None:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await none_if_unsupported(client.get_permissions())
     except (HTTPError, InvalidResponse, TransportError) as error:
-        if isinstance(error, HTTPError | InvalidResponse) and error.status not in NOT_AVAILABLE:
+        if isinstance(error, HTTPError | InvalidResponse) and error.status not in UNAVAILABLE_STATUSES:
             raise
         return explain_error(error)
     return None

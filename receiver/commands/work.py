@@ -37,7 +37,7 @@ from receiver.commands.reload import drain_on_request, run_with_reload, take_req
 from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
 from receiver.commands.serving import dashboard_of
 from receiver.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume, reach_orbit
+from receiver.consume.run import DRAIN_S, consume, retry_while_unavailable
 from receiver.django.config import APP_NAME, from_django, is_debug
 from receiver.django.installed import is_django_app_ready
 from receiver.encryption.keys import encrypts_all
@@ -167,12 +167,12 @@ async def _work(
 
     async def find() -> None:
         nonlocal settings
-        settings = await reach_orbit(partial(subscribed, app, settings))
+        settings = await retry_while_unavailable(partial(subscribed, app, settings))
 
     async def prepare(monitor: Monitor) -> None:
         for companion in companions:
             await companion.check_start(monitor.lanes)
-        await reach_orbit(partial(declare_schedules, app, settings), has_answered=True)
+        await retry_while_unavailable(partial(declare_schedules, app, settings), has_answered=True)
 
     @asynccontextmanager
     async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
@@ -187,7 +187,7 @@ async def _work(
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.relay.work_with(worker_of(app))
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
-        monitor.stalled = stalled = lambda: app.health.stalled
+        monitor.restart_reason = stalled = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
             for companion in companions:
@@ -200,7 +200,7 @@ async def _work(
         drain_on_request(requests, shutdown, _stop_s(drain_s))
         try:
             if await shutdown.unless(find()):
-                await consume(settings, shutdown, http=http, page=page, while_ready=while_ready, removes=True)
+                await consume(settings, shutdown, http=http, page=page, while_ready=while_ready, applies_retention=True)
         except Exception as error:
             log_end(error, settings.subscription_id)
             raise

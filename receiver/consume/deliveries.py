@@ -79,7 +79,7 @@ class DeliveryHandler:
         Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
         """
         begun, spans, ahead_s = time.monotonic(), self._spans(deliveries), lease_clock.from_monotonic(0.0)
-        applied = self._tally.last_applied
+        applied = self._tally.last_applied_at
         undecided = {
             position: Entry(
                 event=one.event,
@@ -104,23 +104,23 @@ class DeliveryHandler:
                         report_stored(self._tally, decision, entries, begun)
                         end(those, None)
                         continue
-                    if (answer := _own_answer(decision)) is not None:
+                    if (answer := _own_retry_decision(decision)) is not None:
                         (delivery,) = those  # a call is for one event, and no two decisions share its exception
                         ending = await self._own_retries.ending(delivery, answer)
                         if ending.cause == DISCARDED:
                             given_up.append(delivery.delivery_id)
                         end(those, ending)
                         continue
-                    self._report_failures(those, entries, decision, none_applied=self._tally.last_applied == applied)
+                    self._report_failures(those, entries, decision, none_applied=self._tally.last_applied_at == applied)
                     if isinstance(decision.error, Discarded):
                         # A worker can die after a body has given up, and before it has told Orbit. No person would.
                         given_up += [one.delivery_id for one in those if versions_in(one.event) in CELERY_BODIES]
-                    end(those, _ending(decision))
+                    end(those, _exception_for_sdk(decision))
             await self._own_retries.discard(given_up)
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
                 outcome = Outcome.UNCONFIRMED if entry.unconfirmed else Outcome.UNAVAILABLE
-                _report(self._tally, outcome, [entry], reason="cancelled")
+                _count_and_log(self._tally, outcome, [entry], reason="cancelled")
                 for span in reversed(spans[position]) if spans else ():
                     span.end(type(error).__name__)
             raise
@@ -148,14 +148,14 @@ class DeliveryHandler:
             if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
                 # A failure is not new if another event was applied meanwhile. Failing events are tried last, so they
                 # fail in a row even if the handler works for all others.
-                self._tally.handler_failed(decision.error.cause, new=entry.epoch == 1 and none_applied)
+                self._tally.record_handler_failure(decision.error.cause, new=entry.epoch == 1 and none_applied)
 
     def _report_not_stored(self, delivery_id: str, budget: int, entry: Entry, decision: Release | Pause) -> None:
         error, paused = decision.error, isinstance(decision, Pause)
         if isinstance(error, Discarded):
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
             return
-        facts = _facts(error) | _about(entry)
+        facts = _error_log_fields(error) | _event_log_fields(entry)
         if _is_slow_body(entry, error):
             facts["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE}"
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
@@ -173,7 +173,7 @@ class DeliveryHandler:
         quiet = self._adds_nothing(decision.outcome) and entry.attempt < budget
         # It is no error while a deploy runs. If it stays, the quarantine has it, and `status` and the alerts say so.
         unknown = isinstance(error, HandlerFailed) and error.unknown_type
-        _report(
+        _count_and_log(
             self._tally, decision.outcome, [entry], level="debug" if quiet else "warning" if unknown else None, **facts
         )
         self._keep(delivery_id, entry.event, decision.outcome, error)
@@ -208,31 +208,31 @@ class DeliveryHandler:
 def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], begun: float) -> None:
     """Count and log events that are committed. `begun` is a time of `time.monotonic()`."""
     for one in entries:
-        tally.stored(one.event, decision.applied, begun)
+        tally.record_stored(one.event, decision.applied, begun)
         # A worker that has died could log nothing itself.
         if one.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
-            about = {"task_id": one.event.task_id, "error_code": one.event.error_code, **_about(one)}
+            about = {"task_id": one.event.task_id, "error_code": one.event.error_code, **_event_log_fields(one)}
             _log.warning("task needs review", **about, todo="decide on the dashboard, or run: receiver tasks")
-    _report(tally, decision.applied.outcome, entries)
+    _count_and_log(tally, decision.applied.outcome, entries)
 
 
-def _own_answer(decision: Release | Pause) -> Retrying | GivingUp | None:
+def _own_retry_decision(decision: Release | Pause) -> Retrying | GivingUp | None:
     """Return the exception of a function that has decided by its own rules what follows."""
     error = decision.error.error if isinstance(decision.error, HandlerFailed) else None
     return error if isinstance(error, Retrying | GivingUp) else None
 
 
-def _ending(decision: Release | Pause) -> Exception:
+def _exception_for_sdk(decision: Release | Pause) -> Exception:
     """Return the exception that tells the SDK how to end the delivery: pause, retry later, or let the lease end."""
     if isinstance(decision, Pause):
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error
     later = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
-    return later(decision.delay_s, started=decision.uses_attempt, cause=_cause(decision))
+    return later(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
 
-def _cause(decision: Release) -> str | None:
+def _release_cause(decision: Release) -> str | None:
     """Return the text by which Orbit groups failed deliveries. It has nothing of the event or of an error's message."""
     if isinstance(decision.error, HandlerFailed):
         return f"{decision.outcome}: {decision.error.signature}"
@@ -241,7 +241,7 @@ def _cause(decision: Release) -> str | None:
     return decision.outcome.value if decision.uses_attempt else None
 
 
-def _facts(error: Exception) -> dict[str, Any]:
+def _error_log_fields(error: Exception) -> dict[str, Any]:
     if isinstance(error, CommitUnconfirmed | NotCommitted):
         return failure_log_fields(error)
     if isinstance(error, EventConflict):
@@ -261,13 +261,13 @@ def _is_slow_body(entry: Entry, error: Exception) -> bool:
     return has_timed_out and awaits_body(entry.event.task_id, entry.event.result)
 
 
-def _about(entry: Entry) -> dict[str, str]:
+def _event_log_fields(entry: Entry) -> dict[str, str]:
     """Return the key, the handler name and the label `id`, as log fields by which people recognise the event's task."""
     names = {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
     return names | id_label(entry.event.labels)
 
 
-def _task_names(entry: Entry) -> dict[str, str]:
+def _task_log_fields(entry: Entry) -> dict[str, str]:
     """Return the task's name and Celery's id, in the fields that the task's own log records have."""
     name, labels = entry.event.handler, entry.event.labels
     if name in CARRIERS or name == DJANGO_TASK_HANDLER:
@@ -276,7 +276,7 @@ def _task_names(entry: Entry) -> dict[str, str]:
     return {field: escaped(value) for field, value in fields.items()}
 
 
-def _report(
+def _count_and_log(
     tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **facts: Any
 ) -> None:
     """Log one line for each event, and count it. Without a `level`, the outcome decides about it."""
@@ -293,7 +293,7 @@ def _report(
             "task_version": one.event.task_version,
             "delivery_attempt": one.attempt,
             **facts,
-            **_task_names(one),
+            **_task_log_fields(one),
         }
         for one in entries
     ]

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from orbit.sdk import ConsumerCounts, Delivery, InvalidDelivery
     from receiver.settings import Settings
 
-TOTAL_S: Final = 20.0
+TIMEOUT_S: Final = 20.0
 DRAIN_S: Final = 5.0
 
 _log: Final = get_logger(__name__)
@@ -55,7 +55,7 @@ class Demo:
         self._lane = lane
         self._store = Store(lane, consumer_name=settings.consumer_name, queue_id=self._queue_id)
         self._interrupted = interrupted
-        self._limit = lease_clock.now() + TOTAL_S
+        self._limit = lease_clock.now() + TIMEOUT_S
         self._task_id = ""
         # The id of the event after its handler has returned, or the error.
         self._handled: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -187,7 +187,7 @@ async def demo(settings: Settings, interrupted: asyncio.Event) -> tuple[str, str
         Lane(settings.dsn, name="receiver-demo") as lane,
     ):
         try:
-            async with asyncio.timeout(TOTAL_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 return await Demo(settings, client, lane, interrupted=interrupted).run()
         except TimeoutError:
-            raise DemoFailed(f"it did not finish within {TOTAL_S:.0f} s") from None
+            raise DemoFailed(f"it did not finish within {TIMEOUT_S:.0f} s") from None

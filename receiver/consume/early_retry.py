@@ -52,16 +52,16 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import Quarantine, QuarantineEntry
     from receiver.setup.admission import Admission
 
-EVERY_S: Final = 15.0
-TAKE_OVER_S: Final = 1.0
-EMBEDDED_TAKE_OVER_S: Final = 10.0
+PROBE_INTERVAL_S: Final = 15.0
+TAKE_OVER_INTERVAL_S: Final = 1.0
+EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
 """Less often, because the application's server then also answers all queries of Orbit."""
-CAUSES: Final = 16
+MAX_CAUSES_PER_ROUND: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
-AT_ONCE: Final = 64
+TAKE_OVER_BATCH_SIZE: Final = 64
 """So many events are taken over together, which limits their memory."""
-REQUESTS_S: Final = 3.0
-LEASE_S: Final = int(2 * RETRY_TIMEOUT_S)
+REQUEST_POLL_INTERVAL_S: Final = 3.0
+REQUEST_LEASE_S: Final = int(2 * RETRY_TIMEOUT_S)
 
 _log: Final = get_logger(__name__)
 
@@ -111,7 +111,7 @@ class EarlyRetry:
         """Retry until cancelled. Safe to cancel."""
         async with asyncio.TaskGroup() as group:
             if self._queue.has_handler:
-                every_s = EMBEDDED_TAKE_OVER_S if embedded else TAKE_OVER_S
+                every_s = EMBEDDED_TAKE_OVER_INTERVAL_S if embedded else TAKE_OVER_INTERVAL_S
                 group.create_task(self._keep_taking_over(every_s), name="receiver-take-over")
             await self._keep_trying_causes()
         raise AssertionError("both loops only end with an exception")
@@ -119,7 +119,7 @@ class EarlyRetry:
     async def follow_requests(self, draining: asyncio.Event) -> Never:
         """Carry out requested retries one by one, until cancelled. Safe to cancel."""
         while True:
-            await asyncio.sleep(REQUESTS_S)
+            await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
             if not self._queue.health.outage:
                 # The request stays, and other lines report an outage, a restore or a missing table.
                 with suppress(DatabaseError, OrbitError):
@@ -155,8 +155,8 @@ class EarlyRetry:
             return set(unknown.values())
         discarded = await discarded_in_orbit(self._client, self._subscription_id, unknown.values())
         wanted, undecided = [name for name in unknown if unknown[name] not in discarded], set()
-        for at in range(0, len(wanted), AT_ONCE):
-            read = fetch_events(self._client, self._subscription_id, wanted[at : at + AT_ONCE])
+        for at in range(0, len(wanted), TAKE_OVER_BATCH_SIZE):
+            read = fetch_events(self._client, self._subscription_id, wanted[at : at + TAKE_OVER_BATCH_SIZE])
             for event_id, decision in (
                 await self._try([one async for one in read if self._queue.knows_task_type(one)])
             ).items():
@@ -165,10 +165,10 @@ class EarlyRetry:
         return undecided
 
     async def _keep_trying_causes(self) -> Never:
-        """Try one failed event of each cause every EVERY_S seconds, and copy Orbit's discards into the quarantine."""
+        """Try one failed event of each cause every PROBE_INTERVAL_S seconds, and copy Orbit's discards into the quarantine."""
         failing = True
         while True:
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(PROBE_INTERVAL_S)
             try:
                 # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
                 kept = await if_migrated(self._quarantine.open_delivery_ids())
@@ -188,16 +188,16 @@ class EarlyRetry:
             return bool(groups)
         if await self._is_paused():
             return True
-        causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
+        causes = {one.event_id: one.cause for one in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))}
         events = [one async for one in fetch_events(self._client, self._subscription_id, list(causes))]
         for event_id, decision in (await self._try(events, largest_group=1)).items():
             if isinstance(decision, Acknowledge):
                 await self._make_due(causes[event_id])
         return True
 
-    async def _try(self, events: list[Event], largest_group: int = AT_ONCE) -> dict[str, FinalDecision]:
+    async def _try(self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE) -> dict[str, FinalDecision]:
         """Store events without their deliveries. Return the decisions by the events' ids."""
-        begun, deadline = time.monotonic(), lease_clock.now() + EVERY_S
+        begun, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
         entries = [
             QueueEntry(event=one, deadline=deadline, low_priority=True, largest_group=largest_group) for one in events
         ]
@@ -207,7 +207,7 @@ class EarlyRetry:
                 if isinstance(decision, Acknowledge):
                     report_stored(self._tally, decision, decided, begun)
                 elif isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
-                    self._tally.handler_failed(decision.error.cause, new=False)
+                    self._tally.record_handler_failure(decision.error.cause, new=False)
                 found |= {one.event.event_id: decision for one in decided}
         return found
 
@@ -229,10 +229,10 @@ class EarlyRetry:
             elif await self._is_paused():
                 return
             elif (found := await self._quarantine.read(delivery_id)) is not None:
-                entry, event = found[0], _parsed(found[1])
+                entry, event = found[0], _parse_event(found[1])
                 if not self._has_function(entry, event):
                     for_others.add(delivery_id)
-                elif await self._quarantine.take_request(delivery_id, LEASE_S, self._admission.check):
+                elif await self._quarantine.take_request(delivery_id, REQUEST_LEASE_S, self._admission.check):
                     await self._carry_out(entry, event)
         self._for_others = for_others
 
@@ -251,7 +251,9 @@ class EarlyRetry:
             if error.outcome is Outcome.INVALID:
                 await self._refuse(entry, event, error.outcome, error.failure)
             else:
-                _log.warning("requested retry postponed", **_about(entry), reason=str(error), delay_s=LEASE_S)
+                _log.warning(
+                    "requested retry postponed", **_log_fields(entry), reason=str(error), delay_s=REQUEST_LEASE_S
+                )
         except DatabaseError:
             raise
         except Exception as error:  # noqa: BLE001 - it would end every worker in turn; its text can contain secrets
@@ -259,7 +261,7 @@ class EarlyRetry:
             await self._refuse(entry, event, Outcome.UNAVAILABLE, unexpected)
         else:
             if applied is not None:
-                _log.info("requested retry stored", **_about(entry), outcome=str(applied.outcome))
+                _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
                 await self._tell_orbit(entry)
                 await self._quarantine.end_request(entry.delivery_id)
 
@@ -270,7 +272,7 @@ class EarlyRetry:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         raised = error.error if isinstance(error, HandlerFailed) else None
         _log.error(
-            "requested retry failed", **_about(entry), reason=refused.detail, **details(raised) if raised else {}
+            "requested retry failed", **_log_fields(entry), reason=refused.detail, **details(raised) if raised else {}
         )
         await self._quarantine.keep(refused, even_if_full=True)
 
@@ -287,10 +289,10 @@ class EarlyRetry:
         except OrbitError as error:
             if error.temporary:
                 raise  # the request stays, and its next try finds the event stored
-            _log.warning("Orbit not told of a stored event", **_about(entry), reason=str(error))
+            _log.warning("Orbit not told of a stored event", **_log_fields(entry), reason=str(error))
 
 
-def _parsed(text: str) -> Event | str:
+def _parse_event(text: str) -> Event | str:
     """Return the event, or its text if it is not valid."""
     try:
         return Event.parse(text.encode())
@@ -298,5 +300,5 @@ def _parsed(text: str) -> Event | str:
         return text
 
 
-def _about(entry: QuarantineEntry) -> dict[str, str | None]:
+def _log_fields(entry: QuarantineEntry) -> dict[str, str | None]:
     return {"delivery_id": entry.delivery_id, "event_id": entry.event_id, "key": entry.key, "handler": entry.handler}

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
     from receiver.quarantine.rows import Quarantine
 
-_GRANTED: Final = 10
-_UNTIL_DISCARD_S: Final = 60
+_EXTRA_ATTEMPTS: Final = 10
+_DELAY_UNTIL_DISCARD_S: Final = 60
 """Orbit only discards a delivery while it waits after a release."""
-_DISCARD_AFTER_S: Final = (0.05, 0.25, 1, 2)
+_DISCARD_BACKOFF_S: Final = (0.05, 0.25, 1, 2)
 
 _log: Final = get_logger(__name__)
 
@@ -54,14 +54,14 @@ class OwnRetries:
             _log.warning("failure of a task not recorded", **about, reason=str(problem))
             return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
         _log.error("task has failed for good", **about, reason=failure.signature, **details(error))
-        return NeverAtOnce(_UNTIL_DISCARD_S, cause=DISCARDED)
+        return NeverAtOnce(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
 
     async def _make_room(self, delivery: Delivery) -> None:
         """The task may have more tries than the subscription has attempts."""
         if delivery.attempt < delivery.attempt_budget:
             return
         try:
-            await self._client.grant(new_operation_key(), delivery.delivery_id, _GRANTED)
+            await self._client.grant(new_operation_key(), delivery.delivery_id, _EXTRA_ATTEMPTS)
         except OrbitError as error:
             _log.warning("no more attempts granted", delivery_id=delivery.delivery_id, reason=str(error))
 
@@ -75,12 +75,12 @@ class OwnRetries:
 
     async def _discard_when_released(self, delivery_id: str) -> None:
         """The release goes over the consumer's socket, and nothing says when Orbit has committed it."""
-        for pause_s in _DISCARD_AFTER_S:
+        for pause_s in _DISCARD_BACKOFF_S:
             await asyncio.sleep(pause_s)
             try:
                 await self._client.discard_delivery(delivery_id)
             except HTTPError as error:
-                if error.code != ErrorCode.STATE_CONFLICT or pause_s == _DISCARD_AFTER_S[-1]:
+                if error.code != ErrorCode.STATE_CONFLICT or pause_s == _DISCARD_BACKOFF_S[-1]:
                     raise
             else:
                 return

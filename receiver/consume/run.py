@@ -31,11 +31,11 @@ from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
-from receiver.observe.mistakes import note_handler, record
+from receiver.observe.embedded_node import EmbeddedNodeClient
+from receiver.observe.mistakes import keep_recording_mistakes, record_configured_handler
 from receiver.observe.monitor import Monitor
-from receiver.observe.node import NodeReader
 from receiver.observe.tally import Tally
-from receiver.observe.waiting import count_waiting
+from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.rows import Quarantine
@@ -72,19 +72,19 @@ if TYPE_CHECKING:
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
-IN_HAND: Final = 768
+MAX_IN_FLIGHT: Final = 768
 """The most deliveries that a receiver holds: three sets, one arriving, one in a transaction, one being acknowledged."""
-IN_HAND_HANDLED: Final = 256
-"""The limit instead of IN_HAND if the handler is called once for each event. That is slower, so the rest of the
+MAX_IN_FLIGHT_UNBATCHED: Final = 256
+"""The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
 subscription's window is left to other receivers."""
-IN_HAND_BYTES: Final = 16 * 1024 * 1024
+MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
 DRAIN_S: Final = 10.0
 CLOSE_S: Final = 2.0
 """Time at the end of the drain for closing the connections. A WebSocket whose other side hangs needs 1 s of it."""
-NOT_AVAILABLE: Final = frozenset({502, 503, 504})
+UNAVAILABLE_STATUSES: Final = frozenset({502, 503, 504})
 """With these statuses, Orbit or a proxy in front of it says that Orbit is not available now."""
-RETRY_AFTER_MOST_S: Final = 60.0
+MAX_RETRY_AFTER_S: Final = 60.0
 
 T = TypeVar("T")
 
@@ -102,13 +102,13 @@ async def consume(
     http: Address | None = None,
     page: ServePage | None = None,
     while_ready: Callable[[Monitor], AbstractAsyncContextManager[object]] = nullcontext,
-    removes: bool = False,
+    applies_retention: bool = False,
 ) -> None:
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
     With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
-    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `locate`.
-    With `removes`, apply their retention, and remove Celery's expired results.
+    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `resolve_subscription`.
+    With `applies_retention`, apply their retention, and remove Celery's expired results.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
     DatabaseError before it takes any deliveries, and OrbitError if the platform permanently refuses this consumer.
@@ -151,8 +151,10 @@ async def consume(
         consumer = EventConsumer(
             client,
             settings.subscription_id,
-            SetHandler(handler, IN_HAND, IN_HAND_BYTES),
-            concurrency=IN_HAND if settings.handler is None or has_batches(settings.handler) else IN_HAND_HANDLED,
+            SetHandler(handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
+            concurrency=MAX_IN_FLIGHT
+            if settings.handler is None or has_batches(settings.handler)
+            else MAX_IN_FLIGHT_UNBATCHED,
             prefetch=0,
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
@@ -162,9 +164,9 @@ async def consume(
         relay = Relay(
             client,
             lanes,
-            _never if settings.embedded else check.permanent_losses.removed_until,
+            _nothing_removed if settings.embedded else check.permanent_losses.removed_until,
             shutdown.drain,
-            _checks(client, lanes, settings, admission),
+            _blocked_rows_check(client, lanes, settings, admission),
             is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
         tables_fit = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
@@ -192,7 +194,7 @@ async def consume(
             mistakes=settings.mistakes,
             draining=shutdown.drain,
             count_waiting=partial(count_waiting, client, settings.handler),
-            node=NodeReader(settings) if settings.embedded else None,
+            node=EmbeddedNodeClient(settings) if settings.embedded else None,
         )
         stack.push_async_callback(monitor.close)
         if http is not None:
@@ -200,8 +202,8 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        retention = settings.retention if removes else None
-        checked = await shutdown.unless(_check_both(client, settings, probe, admission, retention))
+        retention = settings.retention if applies_retention else None
+        checked = await shutdown.unless(_run_startup_checks(client, settings, probe, admission, retention))
         if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -215,7 +217,7 @@ async def consume(
         try:
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
-                mistakes = record(settings.mistakes, lanes, settings.scope)
+                mistakes = keep_recording_mistakes(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
                 watches = [
                     outages,
@@ -227,17 +229,17 @@ async def consume(
                     raising,
                     allowance.close_spare(),
                 ]
-                if removes:
+                if applies_retention:
                     remover = RetentionJob(client, lanes, settings, fence.check, admission.earlier_names)
                     watches.append(remover.run(retention))
                 await _run(consumer, relay, watches, shutdown)
         finally:
-            _report_end(consumer.counts, tally.outcomes)
+            _log_totals(consumer.counts, tally.outcomes)
 
 
-async def locate(settings: ConsumeSettings) -> ConsumeSettings:
+async def resolve_subscription(settings: ConsumeSettings) -> ConsumeSettings:
     """Return the settings with the subscription's id, waiting while Orbit is not available. Safe to cancel."""
-    return await reach_orbit(partial(with_subscription, settings))
+    return await retry_while_unavailable(partial(with_subscription, settings))
 
 
 async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
@@ -264,7 +266,7 @@ def check_subscription(subscription: Subscription, *, queue_id: str) -> None:
         )
 
 
-async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = False) -> T:
+async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answered: bool = False) -> T:
     """Make a call that is safe to repeat. While Orbit or a proxy answers that Orbit is not available, try again.
 
     No answer at all may mean a wrong address, so that is only waited out if Orbit `has_answered` before.
@@ -274,9 +276,11 @@ async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = 
         try:
             return await call()
         except (HTTPError, InvalidResponse, TransportError) as error:
-            if not (error.status in NOT_AVAILABLE if isinstance(error, HTTPError | InvalidResponse) else has_answered):
+            if not (
+                error.status in UNAVAILABLE_STATUSES if isinstance(error, HTTPError | InvalidResponse) else has_answered
+            ):
                 raise
-            asked_s = min(getattr(error, "retry_after_s", None) or 0.0, RETRY_AFTER_MOST_S)
+            asked_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
             delay_s = asked_s + reconnect_delay(failures, random.random())  # noqa: S311 - spreads retries, guards nothing
             reason = error.reason if isinstance(error, InvalidResponse) else str(error)
         failures += 1
@@ -293,7 +297,7 @@ def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPre
     return gate.back_pressure
 
 
-def _checks(
+def _blocked_rows_check(
     client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, admission: Admission
 ) -> Callable[[], Awaitable[int]] | None:
     """Return the check of blocked rows. Only an App's views show that the rows of its result functions are stored."""
@@ -307,7 +311,7 @@ def _checks(
     ).check_due
 
 
-async def _never() -> None:
+async def _nothing_removed() -> None:
     """An embedded Orbit is restored together with the outbox, so no row comes back whose key it has forgotten."""
 
 
@@ -318,20 +322,20 @@ def _name_in_log(handler: OnResult | None) -> str:
     return named.__qualname__.removesuffix(".__call__")
 
 
-async def _check_both(
+async def _run_startup_checks(
     client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, retention: Retention | None
 ) -> None:
-    subscription = await reach_orbit(partial(find_subscription, client, settings))
+    subscription = await retry_while_unavailable(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
     await warn_of_limit(probe.lane, settings)
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
     if retention is not None:
-        await reach_orbit(partial(check_requirements, client, probe.lane), has_answered=True)
-    binding = await reach_orbit(partial(bind, client, probe.lane, settings, subscription))
+        await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
+    binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
-    await note_handler(probe.lane, settings, admission.earlier_names)
+    await record_configured_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
@@ -361,8 +365,8 @@ async def _run(
     needed = [asyncio.create_task(one, name="receiver-watch") for one in watches]
     running = asyncio.create_task(consumer.run(), name="receiver-consumer")
     stopping = [
-        asyncio.create_task(_stop_at(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
-        asyncio.create_task(_stop_at(shutdown.hard, consumer, 0), name="receiver-hard-stop"),
+        asyncio.create_task(_stop_on_signal(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
+        asyncio.create_task(_stop_on_signal(shutdown.hard, consumer, 0), name="receiver-hard-stop"),
     ]
     try:
         await asyncio.wait({running, *needed}, return_when=asyncio.FIRST_COMPLETED)
@@ -377,13 +381,13 @@ async def _run(
             await task
 
 
-async def _stop_at(signal: asyncio.Event, consumer: EventConsumer, drain_s: float) -> None:
+async def _stop_on_signal(signal: asyncio.Event, consumer: EventConsumer, drain_s: float) -> None:
     await signal.wait()
     _log.info("draining", at_most_s=drain_s)
     await consumer.stop(drain_s)
 
 
-def _report_end(consumer: ConsumerCounts, outcomes: Counter[Outcome]) -> None:
+def _log_totals(consumer: ConsumerCounts, outcomes: Counter[Outcome]) -> None:
     _log.info(
         "stopped",
         received=consumer.received,

@@ -27,12 +27,12 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import FORM_BYTES, FORM_S, Page
 from orbit.sdk.greenlets import separate_loops
 from receiver.dashboard import csrf, frame
-from receiver.dashboard.visit import Visit
+from receiver.dashboard.request import PageRequest
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-AT_ONCE: Final = 4
+MAX_CONCURRENT_REQUESTS: Final = 4
 """Further requests of a process wait, which limits its threads and its connections to MySQL."""
 
 _Decision: TypeAlias = tuple[str, str] | Response | None
@@ -43,7 +43,9 @@ _HEADERS: Final = {**HEADERS, "Cache-Control": "no-store"}
 _NO_ACCESS: Final = "You may not see the tasks. Log in with an account that may."
 _NO_BUTTONS: Final = "You may only look. The buttons need the permission to change tasks."
 _FOREIGN_FORM: Final = "This form is from another site, or its cookie is missing. Open the page again, and repeat it."
-_EXPECTED: Final = 'give asgi_app an `authorize` that returns (name, "view"), (name, "change"), None or a Response'
+_AUTHORIZE_ADVICE: Final = (
+    'give asgi_app an `authorize` that returns (name, "view"), (name, "change"), None or a Response'
+)
 
 _log: Final = get_logger(__name__)
 
@@ -82,8 +84,8 @@ class _Dashboard:
                 response = await self._respond(Request(scope, receive), user, may_change=permission == "change")
             case wrong:
                 if wrong is not None or self._authorize is None:
-                    _log.error("dashboard cannot authorize", returned=type(wrong).__name__, todo=_EXPECTED)
-                response = _text(HTTPStatus.FORBIDDEN, _NO_ACCESS)
+                    _log.error("dashboard cannot authorize", returned=type(wrong).__name__, todo=_AUTHORIZE_ADVICE)
+                response = _text_response(HTTPStatus.FORBIDDEN, _NO_ACCESS)
         await response(scope, receive, send)
 
     async def _decide(self, request: Request) -> object:
@@ -104,35 +106,35 @@ class _Dashboard:
             return RedirectResponse(f"./{quote(last)}/", headers=_HEADERS)
         # With `FastAPI(root_path=...)`, the root has a proxy's prefix that the path lacks.
         page = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last
-        if page in frame.FILES:  # these must not wait behind pages during an outage
-            return _response_of(await run_in_threadpool(frame.static_file, page))
+        if page in frame.STATIC_FILES:  # these must not wait behind pages during an outage
+            return _to_response(await run_in_threadpool(frame.static_file, page))
 
         token, is_post = csrf.token_for(request.cookies), request.method == "POST"
         form = await _read_form(request, token) if is_post else {}
         if isinstance(form, Response):
             return form
-        visit = Visit(
+        visit = PageRequest(
             path=page,
             fields={**request.query_params, **form},
             is_post=is_post,
             user=user,
             may_change=may_change,
-            refusal=_NO_BUTTONS,
+            read_only_reason=_NO_BUTTONS,
             csrf=(CSRF_FIELD, token),
         )
-        response = await asyncio.wrap_future(_threads(os.getpid()).submit(self._make_page, visit, time.monotonic()))
+        response = await asyncio.wrap_future(_thread_pool(os.getpid()).submit(self._make_page, visit, time.monotonic()))
         response.headers["Set-Cookie"] = csrf.cookie_with(token, is_https=request.scope.get("scheme") == "https")
         return response
 
-    def _make_page(self, visit: Visit, queued_at: float) -> Response:
+    def _make_page(self, visit: PageRequest, queued_at: float) -> Response:
         from receiver.dashboard import hosted  # it loads most of the receiver
 
-        found = hosted.answer(visit, self._variables, waited_s=time.monotonic() - queued_at)
-        for change in visit.record:
+        found = hosted.respond(visit, self._variables, waited_s=time.monotonic() - queued_at)
+        for change in visit.change_log:
             _log.info("dashboard action", by=visit.user, change=change)
         if isinstance(found, str):
-            return _text(HTTPStatus.INTERNAL_SERVER_ERROR, found)
-        return _response_of(found if isinstance(found, Page) else frame.framed(found))
+            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, found)
+        return _to_response(found if isinstance(found, Page) else frame.render_in_frame(found))
 
     def _variables(self) -> dict[str, str]:
         """These are read for each request, because a factory can configure its Celery app after mounting this one."""
@@ -145,9 +147,9 @@ class _Dashboard:
 
 
 @cache
-def _threads(_pid: int) -> ThreadPoolExecutor:
+def _thread_pool(_pid: int) -> ThreadPoolExecutor:
     """Each process needs its own, because threads do not survive a fork."""
-    return ThreadPoolExecutor(AT_ONCE, thread_name_prefix="dashboard")
+    return ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, thread_name_prefix="dashboard")
 
 
 async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
@@ -158,16 +160,22 @@ async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
             async for chunk in request.stream():
                 body += chunk
                 if len(body) > FORM_BYTES:
-                    return _text(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"A form can have at most {FORM_BYTES:,} bytes.")
+                    return _text_response(
+                        HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"A form can have at most {FORM_BYTES:,} bytes."
+                    )
     except (TimeoutError, ClientDisconnect):
-        return _text(HTTPStatus.REQUEST_TIMEOUT, "The form has not arrived completely, so nothing was changed.")
+        return _text_response(
+            HTTPStatus.REQUEST_TIMEOUT, "The form has not arrived completely, so nothing was changed."
+        )
     form = dict(parse_qsl(body.decode(errors="replace")))
-    return form if csrf.is_own_form(form, request.headers, token) else _text(HTTPStatus.FORBIDDEN, _FOREIGN_FORM)
+    return (
+        form if csrf.is_own_form(form, request.headers, token) else _text_response(HTTPStatus.FORBIDDEN, _FOREIGN_FORM)
+    )
 
 
-def _response_of(page: Page) -> Response:
+def _to_response(page: Page) -> Response:
     return Response(page.body, page.status, {**page.headers, **_HEADERS}, page.content_type)
 
 
-def _text(status: HTTPStatus, text: str) -> Response:
+def _text_response(status: HTTPStatus, text: str) -> Response:
     return PlainTextResponse(f"{text}\n", status, _HEADERS)

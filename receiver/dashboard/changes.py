@@ -16,7 +16,7 @@ from orbit.protocol.celery import ID_LABEL
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
-from receiver.observe.tasks.state import Action, Place, State
+from receiver.observe.tasks.state import Action, DisplayState, Location
 from receiver.records.access import named
 from receiver.records.outbox.rows import CALL_S, Outbox
 from receiver.records.outbox.states import RowState
@@ -26,9 +26,9 @@ from receiver.repair.results import discard_results, retry_results
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.observe.tasks.reader import Reader, Task
+    from receiver.observe.tasks.reader import Task, TaskReader
 
-AT_ONCE: Final = 4
+MAX_CONCURRENT_CALLS: Final = 4
 """More calls at a time would take the database's connections from the workers."""
 RESOLVED_AS_FAILED: Final = "RESOLVED_AS_FAILED"
 
@@ -46,21 +46,22 @@ class Decision:
     value: str = ""
 
 
-async def carry_out(reader: Reader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
+async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
     """Change the tasks that still allow the action, and add each to `changed`.
 
     Raises OrbitError and DatabaseError. `changed` then has those of which it is known.
     """
     allowed = [one for one in tasks if decision.action in one.status.actions]
     in_orbit, with_result, in_outbox = (
-        [one for one in allowed if one.status.place is place] for place in (Place.ORBIT, Place.RESULT, Place.OUTBOX)
+        [one for one in allowed if one.status.place is place]
+        for place in (Location.ORBIT, Location.RESULT, Location.OUTBOX)
     )
     await _change_runs(reader, decision, in_orbit, changed)
     changed += await _change_results(reader, decision.action, with_result)
-    changed += await _change_rows(reader, decision.action, in_outbox)
+    changed += await _change_outbox_rows(reader, decision.action, in_outbox)
 
 
-async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
+async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
     left = iter(tasks)
 
     async def take_turns() -> None:
@@ -74,27 +75,27 @@ async def _change_runs(reader: Reader, decision: Decision, tasks: Sequence[Task]
 
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in range(AT_ONCE):
+            for _ in range(MAX_CONCURRENT_CALLS):
                 group.create_task(take_turns())
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
 
 
-async def _change_run(reader: Reader, decision: Decision, task: Task) -> bool:
+async def _change_run(reader: TaskReader, decision: Decision, task: Task) -> bool:
     assert task.facts.run is not None
     task_id = task.facts.run.task.task_id
     if decision.action is Action.RETRY:
         # `orbit task retry --all` has the same key.
         return (await reader.client.retry_task(f"retry-of-{task_id}", task_id)).created
     if decision.action is Action.RESOLVE:
-        await reader.client.resolve_task(f"resolution-of-{task_id}", task_id, _resolution(decision))
+        await reader.client.resolve_task(f"resolution-of-{task_id}", task_id, _resolve_request(decision))
     else:
         # Who cancels a waiting task does not mean to interrupt it, if it has started a moment ago.
-        await reader.client.cancel_task(task_id, only_unstarted=task.status.state is not State.RUNNING)
+        await reader.client.cancel_task(task_id, only_unstarted=task.status.state is not DisplayState.RUNNING)
     return True
 
 
-def _resolution(decision: Decision) -> ResolveTask:
+def _resolve_request(decision: Decision) -> ResolveTask:
     return ResolveTask(
         outcome=decision.outcome,
         evidence=msgspec.Raw(msgspec.json.encode(decision.note or "decided on the dashboard")),
@@ -103,8 +104,8 @@ def _resolution(decision: Decision) -> ResolveTask:
     )
 
 
-async def _change_results(reader: Reader, action: Action, tasks: Sequence[Task]) -> list[Task]:
-    by_delivery = {_delivery_of(one): one for one in tasks}
+async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+    by_delivery = {_delivery_id(one): one for one in tasks}
     if not by_delivery:
         return []
     change = retry_results if action is Action.RETRY else discard_results
@@ -112,7 +113,7 @@ async def _change_results(reader: Reader, action: Action, tasks: Sequence[Task])
     return [task for delivery_id, task in by_delivery.items() if delivery_id in changed]
 
 
-def _delivery_of(task: Task) -> str:
+def _delivery_id(task: Task) -> str:
     if task.facts.refusal is not None:
         return task.facts.refusal.delivery_id
     assert task.facts.run is not None
@@ -120,7 +121,7 @@ def _delivery_of(task: Task) -> str:
     return task.facts.run.delivery.delivery_id
 
 
-async def _change_rows(reader: Reader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
     queue_id = reader.settings.credentials.queue_id
     entries = {one.ref: one.facts.unsent.entry for one in tasks if one.facts.unsent}
     waiting, refused, blocked = (
@@ -136,7 +137,7 @@ async def _change_rows(reader: Reader, action: Action, tasks: Sequence[Task]) ->
     return [*waiting, *refused, *released]
 
 
-async def _revoke(reader: Reader, tasks: Sequence[Task]) -> None:
+async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
     """A relay may be sending the row at this moment, so only a revocation is certain. It also tells Celery."""
     queue_id = reader.settings.credentials.queue_id
     targets = sorted(

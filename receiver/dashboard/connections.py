@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
-from receiver.dashboard.visit import Connections, Unavailable
+from receiver.dashboard.request import Connections, Unavailable
 from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
 from receiver.handler.call import HANDLER_VARIABLE
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
 
-LANES: Final = 2
+POOL_SIZE: Final = 2
 """A page opens at most so many connections to read, and a button as many again to write."""
-_NAME: Final = "dashboard"
+_POOL_NAME: Final = "dashboard"
 
 
 @asynccontextmanager
@@ -41,14 +41,14 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     variables.pop(HANDLER_VARIABLE, None)  # reading the settings would import the handler
     dsn, transport = load_dsn(variables), None
     if await _uses_embedded(variables, dsn):
-        from receiver.dashboard.embedded import in_process
+        from receiver.dashboard.embedded import open_in_process_node
 
-        node = await stack.enter_async_context(in_process(dsn, variables, lanes=LANES, name=_NAME))
-        if not await _is_recorded(node.pool):
+        node = await stack.enter_async_context(open_in_process_node(dsn, variables, lanes=POOL_SIZE, name=_POOL_NAME))
+        if not await _has_embedded_queue(node.pool):
             raise Unavailable(NOT_RECORDED)
         variables, lanes, transport = variables_for_node(node, node.queue_id, variables), node.pool, node.transport
     else:
-        lanes = await stack.enter_async_context(LanePool(dsn, LANES, name=_NAME))
+        lanes = await stack.enter_async_context(LanePool(dsn, POOL_SIZE, name=_POOL_NAME))
     settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
@@ -59,13 +59,13 @@ async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
     if not may_be_embedded(variables, asked_for=has_embedded_app()):
         return False
     if not has_embedded_app():  # `receiver init --embedded` works without the app
-        async with LanePool(dsn, 1, name=_NAME) as lanes:
-            if not await _is_recorded(lanes):
-                raise Unavailable(_no_orbit())
+        async with LanePool(dsn, 1, name=_POOL_NAME) as lanes:
+            if not await _has_embedded_queue(lanes):
+                raise Unavailable(_no_orbit_message())
     return True
 
 
-def _no_orbit() -> str:
+def _no_orbit_message() -> str:
     install = f'add "{EMBEDDED_APP}" to INSTALLED_APPS' if is_django_app_ready() else "run `receiver init --embedded`"
     return (
         f"the settings name no Orbit, and the database has no embedded one; set {URL_VARIABLE}, or {install}."
@@ -73,5 +73,5 @@ def _no_orbit() -> str:
     )
 
 
-async def _is_recorded(lanes: LanePool) -> bool:
+async def _has_embedded_queue(lanes: LanePool) -> bool:
     return await if_migrated(lanes.read(embedded_queue, budget_s=CALL_S)) is not None

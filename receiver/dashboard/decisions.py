@@ -22,76 +22,76 @@ from orbit.protocol.json.values import format_time, new_id, parse_id
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import Page, plain
 from orbit.sdk import OrbitError, Resolution
-from receiver.dashboard.changes import Decision, carry_out
+from receiver.dashboard.changes import Decision, apply_decision
 from receiver.dashboard.fields import (
-    choice_in,
-    conditions_in,
-    count_in,
-    field_of,
-    filter_in,
+    format_cursors,
     link,
-    positions_in,
-    text_in,
+    parse_choice,
+    parse_count,
+    parse_cursors,
+    parse_filter,
+    parse_text,
+    pick_conditions,
 )
 from receiver.explanations import explain_error
 from receiver.observe.tasks.history import is_ref
-from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.state import Action, Place, State
+from receiver.observe.tasks.lists import read_page
+from receiver.observe.tasks.state import Action, DisplayState, Location
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from receiver.dashboard.visit import Visit
-    from receiver.observe.tasks.lists import Filter
-    from receiver.observe.tasks.reader import Reader, Task
+    from receiver.dashboard.request import PageRequest
+    from receiver.observe.tasks.lists import TaskFilter
+    from receiver.observe.tasks.reader import Task, TaskReader
 
-STEP_S: Final = 2.0
+REQUEST_BUDGET_S: Final = 2.0
 """No further tasks are counted or changed after this time, so that a request ends before any web server's limit."""
-BATCH: Final = 50
-SHOWN: Final = 20
-COUNTS: Final = ("changed", "stopping")
+BATCH_SIZE: Final = 50
+MAX_TASKS_SHOWN: Final = 20
+COUNT_FIELDS: Final = ("changed", "stopping")
 """A running task is only asked to stop, so it is counted apart."""
 
 _log: Final = get_logger(__name__)
 
 
-async def change_tasks(reader: Reader, visit: Visit) -> Content | Page:
+async def change_tasks(reader: TaskReader, visit: PageRequest) -> Content | Page:
     """Ask, or with `confirmed` act. The tasks are those that the fields name, or with `all` those of a list."""
     fields = visit.fields
-    if (action := choice_in(fields, "do", Action)) is None:
+    if (action := parse_choice(fields, "do", Action)) is None:
         raise InvalidValue("do", "must name an action")
     refs = [name for name in fields if is_ref(name)][:FOUND_MAX]
     if not refs and "all" not in fields:
         raise InvalidValue("The selection", "is empty; tick the tasks that you mean")
     if not (visit.is_post and "confirmed" in fields):
-        return await _ask(reader, action, refs, fields)
+        return await _confirmation_page(reader, action, refs, fields)
     try:
-        decision = _decision_in(fields, action)
+        decision = _parse_decision(fields, action)
     except InvalidValue as error:
-        return await _ask(reader, action, refs, fields, mistake=str(error))
+        return await _confirmation_page(reader, action, refs, fields, mistake=str(error))
     if not refs:
-        return await _go_on(reader, visit, decision)
-    tasks = [one for one in await reader.by_refs(refs) if _is_as_asked(one, fields)]
-    counts = await _change(reader, visit, decision, tasks)
-    return _done(fields, action, counts, len(refs), refs)
+        return await _continue_bulk_change(reader, visit, decision)
+    tasks = [one for one in await reader.by_refs(refs) if _matches_confirmation(one, fields)]
+    counts = await _apply_and_record(reader, visit, decision, tasks)
+    return _redirect_when_done(fields, action, counts, len(refs), refs)
 
 
-def _is_as_asked(task: Task, fields: Mapping[str, str]) -> bool:
+def _matches_confirmation(task: Task, fields: Mapping[str, str]) -> bool:
     """The question has marked the tasks that were running. What it has said of another is not true once that runs."""
-    return task.status.state is not State.RUNNING or fields.get(task.ref) == State.RUNNING
+    return task.status.state is not DisplayState.RUNNING or fields.get(task.ref) == DisplayState.RUNNING
 
 
-async def _ask(
-    reader: Reader, action: Action, refs: Sequence[str], fields: Mapping[str, str], mistake: str = ""
+async def _confirmation_page(
+    reader: TaskReader, action: Action, refs: Sequence[str], fields: Mapping[str, str], mistake: str = ""
 ) -> Content:
-    conditions = conditions_in(fields)
+    conditions = pick_conditions(fields)
     if refs:
         found, is_complete = await reader.by_refs(refs), True
         carried = {one.ref: one.status.state.value for one in found if action in one.status.actions}
     else:
-        wanted = filter_in(fields, reader.now)
+        wanted = parse_filter(fields, reader.now)
         wanted = replace(wanted, until=min(wanted.until or reader.now, reader.now))
-        found, is_complete = await _count(reader, wanted)
+        found, is_complete = await _collect_tasks(reader, wanted)
         # As times, so that the list means the same tasks however long the change takes.
         times = {"first": wanted.since and format_time(wanted.since), "last": format_time(wanted.until or reader.now)}
         carried = {"all": "on", **{name: at for name, at in times.items() if at}}
@@ -102,29 +102,29 @@ async def _ask(
         "count": len(tasks),
         "is_complete": is_complete,
         "left_out": max(len(refs), len(found)) - len(tasks),
-        "has_results": any(one.status.place is Place.RESULT for one in tasks),
-        "has_others": any(one.status.place is not Place.RESULT for one in tasks),
+        "has_results": any(one.status.place is Location.RESULT for one in tasks),
+        "has_others": any(one.status.place is not Location.RESULT for one in tasks),
         "effects": Counter(one.status.effect for one in tasks if one.status.effect),
-        "tasks": sorted(tasks, key=lambda one: one.status.effect is None)[:SHOWN],
+        "tasks": sorted(tasks, key=lambda one: one.status.effect is None)[:MAX_TASKS_SHOWN],
         "conditions": {} if refs else conditions,
         "carried": {**conditions, **carried, "do": action, "back": fields.get("back", ""), "of": fields.get("of", "")}
         | ({"total": str(len(tasks))} if is_complete else {}),
-        "back": _back(fields, refs),
+        "back": _back_link(fields, refs),
     }
     return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if mistake else HTTPStatus.OK)
 
 
-async def _count(reader: Reader, wanted: Filter) -> tuple[list[Task], bool]:
+async def _collect_tasks(reader: TaskReader, wanted: TaskFilter) -> tuple[list[Task], bool]:
     """Return the tasks that are found in time, and whether these are all."""
-    stop, tasks, positions = time.monotonic() + STEP_S, [], None
+    stop, tasks, positions = time.monotonic() + REQUEST_BUDGET_S, [], None
     while positions is None or (positions and time.monotonic() < stop):
-        page = await page_of(reader, wanted, FOUND_MAX, positions, within_s=stop - time.monotonic())
+        page = await read_page(reader, wanted, FOUND_MAX, positions, within_s=stop - time.monotonic())
         tasks += page.tasks
         positions = page.next
     return tasks, not positions
 
 
-def _decision_in(fields: Mapping[str, str], action: Action) -> Decision:
+def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
     if action is not Action.RESOLVE:
         return Decision(action)
     outcomes = {one.value.lower(): one for one in Resolution}
@@ -135,70 +135,77 @@ def _decision_in(fields: Mapping[str, str], action: Action) -> Decision:
         is_none = not value or strict.parse(value.encode(), max_bytes=len(value.encode())) is None
     except InvalidJSON:
         raise InvalidValue("The value", 'must be JSON, such as 17, or "sent" with its quotation marks') from None
-    return Decision(action, outcome, text_in(fields, "note").strip(), "" if is_none else value)
+    return Decision(action, outcome, parse_text(fields, "note").strip(), "" if is_none else value)
 
 
-async def _go_on(reader: Reader, visit: Visit, decision: Decision) -> Content | Page:
+async def _continue_bulk_change(reader: TaskReader, visit: PageRequest, decision: Decision) -> Content | Page:
     fields = visit.fields
     if not fields.get("last"):
         raise InvalidValue("The form", "must be that of the question before")
-    wanted = filter_in({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
-    positions, counts = positions_in(fields), Counter({name: count_in(fields, name) for name in COUNTS})
-    stop, trouble = time.monotonic() + STEP_S, None
+    wanted = parse_filter({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
+    positions, counts = parse_cursors(fields), Counter({name: parse_count(fields, name) for name in COUNT_FIELDS})
+    stop, trouble = time.monotonic() + REQUEST_BUDGET_S, None
     try:
         while True:
-            page = await page_of(reader, wanted, BATCH, positions)
-            counts += await _change(reader, visit, decision, page.tasks)
+            page = await read_page(reader, wanted, BATCH_SIZE, positions)
+            counts += await _apply_and_record(reader, visit, decision, page.tasks)
             positions = page.next
             if not positions or time.monotonic() >= stop:
                 break
     except (OrbitError, DatabaseError) as error:
         trouble = explain_error(error)
     if positions is not None and not positions:
-        return _done(fields, decision.action, counts, count_in(fields, "total"), [])
-    progress = {"from": field_of(positions) if positions else "", **{name: str(counts[name]) for name in COUNTS}}
+        return _redirect_when_done(fields, decision.action, counts, parse_count(fields, "total"), [])
+    progress = {
+        "from": format_cursors(positions) if positions else "",
+        **{name: str(counts[name]) for name in COUNT_FIELDS},
+    }
     values = {
         "action": decision.action,
         "changed": counts.total(),
-        "total": count_in(fields, "total"),
+        "total": parse_count(fields, "total"),
         "trouble": trouble,
         "carried": {name: value for name, value in {**fields, **progress}.items() if name != visit.csrf[0]},
-        "back": _back(fields, []),
+        "back": _back_link(fields, []),
     }
     return Content("progress.html", values)
 
 
-async def _change(reader: Reader, visit: Visit, decision: Decision, tasks: Sequence[Task]) -> Counter[str]:
-    """Return the `COUNTS`. The tasks are also recorded here, because Orbit's audit only has its own changes."""
+async def _apply_and_record(
+    reader: TaskReader, visit: PageRequest, decision: Decision, tasks: Sequence[Task]
+) -> Counter[str]:
+    """Return the `COUNT_FIELDS`. The tasks are also recorded here, because Orbit's audit only has its own changes."""
     changed: list[Task] = []
     try:
-        await carry_out(reader, decision, tasks, changed)
+        await apply_decision(reader, decision, tasks, changed)
     finally:
         if changed:
             action = decision.action.value
-            visit.record.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
+            visit.change_log.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
             ids = " ".join(task.id for task in changed)  # the log would only name the type of a list
             _log.info("tasks changed by a person", action=action, by=visit.user, ids=ids)
-    return Counter("stopping" if one.status.state is State.RUNNING else "changed" for one in changed)
+    return Counter("stopping" if one.status.state is DisplayState.RUNNING else "changed" for one in changed)
 
 
-def _back(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str:
+def _back_link(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str:
     """Return the page with the button. It is only named, so that no link can lead a person elsewhere."""
     if fields.get("back") == "overview":
         return link("", more)
     if fields.get("back") == "task" and refs:
         return link("task", more, id=fields.get("of") or refs[0])
-    return link("list", conditions_in(fields), more)
+    return link("list", pick_conditions(fields), more)
 
 
-def _done(fields: Mapping[str, str], action: Action, counts: Counter[str], asked: int, refs: Sequence[str]) -> Page:
+def _redirect_when_done(
+    fields: Mapping[str, str], action: Action, counts: Counter[str], asked: int, refs: Sequence[str]
+) -> Page:
     """`asked` is the number that the question has named, or 0."""
-    return see_other(_back(fields, refs, done=action, **counts, skipped=max(0, asked - counts.total())))
+    return see_other(_back_link(fields, refs, done=action, **counts, skipped=max(0, asked - counts.total())))
 
 
-async def change_queue(reader: Reader, visit: Visit) -> Content | Page:
+async def change_queue(reader: TaskReader, visit: PageRequest) -> Content | Page:
     """Pause or resume the queue `name`."""
-    name, pauses = text_in(visit.fields, "name"), visit.fields.get("do") == "pause"
+    name, pauses = parse_text(visit.fields, "name"), visit.fields.get("do") == "pause"
     if name not in reader.queues.names:
         raise InvalidValue("The queue", "is not known to any worker")
     if not (visit.is_post and "confirmed" in visit.fields):
@@ -206,18 +213,18 @@ async def change_queue(reader: Reader, visit: Visit) -> Content | Page:
         return Content("pause.html", {"name": name, "pauses": pauses, "old_workers": len(old)})
     change = reader.client.pause_queue if pauses else reader.client.resume_queue
     await change(reader.settings.credentials.queue_id, queue_name=name)
-    visit.record.append(f"{'pause' if pauses else 'resume'} the queue {name}")
+    visit.change_log.append(f"{'pause' if pauses else 'resume'} the queue {name}")
     return see_other(link("", done="pause" if pauses else "resume"))
 
 
-async def run_schedule(reader: Reader, visit: Visit) -> Content | Page:
+async def run_schedule(reader: TaskReader, visit: PageRequest) -> Content | Page:
     """Run the schedule `name` now. The question has a key, so each question leads to one task at most."""
-    name = text_in(visit.fields, "name")
+    name = parse_text(visit.fields, "name")
     if not (visit.is_post and "confirmed" in visit.fields):
         return Content("run.html", {"schedule": await reader.client.get_schedule(name), "key": new_id()})
     accepted = await reader.client.run_schedule(f"run-now-{parse_id(visit.fields.get('key'), 'key')}", name)
     if accepted.created:
-        visit.record.append(f"run the schedule {name}")
+        visit.change_log.append(f"run the schedule {name}")
     return see_other(link("task", id=accepted.task.task_id, done="run"))
 
 

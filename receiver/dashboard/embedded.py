@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from orbit.runtime import advice
 from orbit.sdk.http.transport import to_application
 from orbit.server.records import choice
-from receiver.dashboard.visit import Unavailable
+from receiver.dashboard.request import Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Node:
+class InProcessNode:
     """A client needs the `transport`. It also needs a `url`, but nothing connects to that."""
 
     transport: Transport
@@ -32,7 +32,9 @@ class Node:
 
 
 @asynccontextmanager
-async def in_process(dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str) -> AsyncIterator[Node]:
+async def open_in_process_node(
+    dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str
+) -> AsyncIterator[InProcessNode]:
     """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel."""
     if choice.settle("embedded") != "embedded":
         raise Unavailable("this process has imported the server of a separate Orbit, so it cannot use an embedded one")
@@ -41,6 +43,6 @@ async def in_process(dsn: DSN, variables: Mapping[str, str], *, lanes: int, name
     advice.embedded = True
     try:
         async with running(dsn, variables, lanes=lanes, name=name) as node:
-            yield Node(to_application(node.app), node.token, node.queue_id, node.pool)
+            yield InProcessNode(to_application(node.app), node.token, node.queue_id, node.pool)
     except Unusable as error:
         raise Unavailable(str(error)) from None

@@ -17,7 +17,7 @@ STYLE: Final = "dashboard.css"
 SCRIPT: Final = "dashboard.js"
 _FRAME_STYLE: Final = "frame.css"
 
-FILES: Final = {
+STATIC_FILES: Final = {
     STYLE: ("receiver.dashboard", "text/css; charset=utf-8"),
     SCRIPT: ("receiver.dashboard", "text/javascript; charset=utf-8"),
     _FRAME_STYLE: ("receiver.dashboard", "text/css; charset=utf-8"),
@@ -34,7 +34,7 @@ class Fragment(NamedTuple):
     status: HTTPStatus
 
 
-def framed(fragment: Fragment) -> Page:
+def render_in_frame(fragment: Fragment) -> Page:
     """Return a whole page. This does no I/O after its first call."""
     html = _template().render(fragment=fragment, styles=(_FRAME_STYLE, STYLE), script=SCRIPT)
     return Page(fragment.status, "text/html; charset=utf-8", html.encode())
@@ -42,8 +42,8 @@ def framed(fragment: Fragment) -> Page:
 
 @cache
 def static_file(name: str) -> Page:
-    """Return one of FILES."""
-    package, content_type = FILES[name]
+    """Return one of STATIC_FILES."""
+    package, content_type = STATIC_FILES[name]
     return Page(HTTPStatus.OK, content_type, (resources.files(package) / "static" / name).read_bytes())
 
 

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from receiver.dashboard.frame import Fragment
-    from receiver.dashboard.visit import Visit
+    from receiver.dashboard.request import PageRequest
 
 _log: Final = get_logger(__name__)
 
 
-def answer(
-    visit: Visit, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
+def respond(
+    visit: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
 ) -> Fragment | Page | str:
     """Return the page, or why there is none. This blocks. `waited_s` counts towards the visit's time limit.
 
@@ -34,7 +34,9 @@ def answer(
     """
     try:
         separate_loops()
-        found = loop.run(site.answer(visit, partial(connect, read_variables, visit.user), site.ANSWER_S - waited_s))
+        found = loop.run(
+            site.respond(visit, partial(connect, read_variables, visit.user), site.REQUEST_TIMEOUT_S - waited_s)
+        )
         return found if isinstance(found, Page) else site.render(found)
     except InvalidConfiguration as error:
         return str(error)

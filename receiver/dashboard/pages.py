@@ -16,15 +16,15 @@ from orbit.protocol.encrypted import ENCRYPTED, key_id_in
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
-from receiver.dashboard.fields import conditions_in, field_of, filter_in, link, positions_in
+from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.explanations import explain_error
-from receiver.observe.beat import BeatRows, beat_problems
-from receiver.observe.survey import survey
-from receiver.observe.tasks.history import find, find_earlier_step, history_for, is_ref
-from receiver.observe.tasks.lists import page_of
-from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS, Reader
+from receiver.observe.beat import BeatStore, beat_problems
+from receiver.observe.survey import run_survey
+from receiver.observe.tasks.history import find_earlier_step, find_task, is_ref, read_history
+from receiver.observe.tasks.lists import read_page
+from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
 from receiver.observe.tasks.state import Action
-from receiver.observe.tasks.summary import summary_of, verdict_on
+from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.records.beat.entries import MAX_ENTRIES
 
 if TYPE_CHECKING:
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from datetime import tzinfo
 
     from orbit.protocol.http.search import PeriodFigures
-    from receiver.dashboard.visit import Connections, Visit
+    from receiver.dashboard.request import Connections, PageRequest
     from receiver.observe.survey import Survey
     from receiver.observe.tasks.reader import Task
-    from receiver.observe.tasks.summary import Summary
+    from receiver.observe.tasks.summary import TasksOverview
 
-PAGE: Final = 50
-COMPARE_S: Final = 3.0
+PAGE_SIZE: Final = 50
+LOSS_CHECK_TIMEOUT_S: Final = 3.0
 """A check for lost results that takes longer counts as unanswered."""
 _NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
 """Celery's log writes a task in this form."""
@@ -51,23 +51,23 @@ class Documents(NamedTuple):
     value: str | None
 
 
-async def overview(connections: Connections, visit: Visit) -> Content:
+async def overview(connections: Connections, visit: PageRequest) -> Content:
     """Show the verdict, what needs a person, the queues and the charts.
 
     The problems are also shown if the tasks cannot be read, because they usually say why.
     """
-    surveyed, read = await asyncio.gather(_survey(connections), _summary(connections))
+    surveyed, read = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
     if isinstance(read, str):
         if not surveyed.all_problems:
             return Content(
                 "message.html", {"title": "The tasks cannot be read", "text": read}, HTTPStatus.SERVICE_UNAVAILABLE
             )
         return Content(
-            "overview.html", {"verdict": verdict_on(surveyed.all_problems, None), "summary": None, "unread": read}
+            "overview.html", {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": read}
         )
     reader, summary = read
     values = {
-        "verdict": verdict_on(surveyed.all_problems, summary, surveyed.warnings),
+        "verdict": decide_verdict(surveyed.all_problems, summary, surveyed.warnings),
         "summary": summary,
         "queues": reader.queues,
         "now": reader.now,
@@ -80,19 +80,19 @@ async def overview(connections: Connections, visit: Visit) -> Content:
     return Content("overview.html", values)
 
 
-async def _survey(connections: Connections) -> Survey:
-    return await survey(*connections, compare_s=COMPARE_S, is_brief=True)
+async def _run_brief_survey(connections: Connections) -> Survey:
+    return await run_survey(*connections, compare_s=LOSS_CHECK_TIMEOUT_S, is_brief=True)
 
 
-async def _summary(connections: Connections) -> tuple[Reader, Summary] | str:
+async def _read_summary(connections: Connections) -> tuple[TaskReader, TasksOverview] | str:
     try:
-        reader = await Reader.open(connections.settings, connections.client, connections.lanes)
-        return reader, await summary_of(reader)
+        reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
+        return reader, await read_summary(reader)
     except (OrbitError, DatabaseError) as error:
-        return reason_of(error)
+        return describe_error(error)
 
 
-def reason_of(error: OrbitError | DatabaseError) -> str:
+def describe_error(error: OrbitError | DatabaseError) -> str:
     """Say why a page cannot be shown."""
     text = explain_error(error)
     return f"{text[:1].upper()}{text[1:]}."
@@ -104,51 +104,51 @@ def _chart(title: str, periods: Sequence[PeriodFigures], unit: str, zone: tzinfo
     return chart(title, bars, begin=f"{starts[0]:%H:%M %Z}", unit=unit, names=("succeeded", "failed"))
 
 
-async def machinery(connections: Connections, _: Visit) -> Content:
+async def machinery(connections: Connections, _: PageRequest) -> Content:
     """Show what `receiver status` prints."""
-    surveyed, settings = await _survey(connections), connections.settings
+    surveyed, settings = await _run_brief_survey(connections), connections.settings
     names = {"receiver": settings.consumer_name, "queue_id": settings.credentials.queue_id}
     fields = names | {"subscription_id": settings.subscription_id} | surveyed.fields
     return Content("machinery.html", {"problems": [*surveyed.all_problems, *surveyed.warnings], "fields": fields})
 
 
-async def task_list(reader: Reader, visit: Visit) -> Content:
+async def task_list(reader: TaskReader, visit: PageRequest) -> Content:
     """Show one page of the tasks that meet the conditions."""
-    wanted, conditions = filter_in(visit.fields, reader.now), conditions_in(visit.fields)
-    positions = positions_in(visit.fields)
-    page = await page_of(reader, wanted, PAGE, positions)
+    wanted, conditions = parse_filter(visit.fields, reader.now), pick_conditions(visit.fields)
+    positions = parse_cursors(visit.fields)
+    page = await read_page(reader, wanted, PAGE_SIZE, positions)
     handlers = {kind.handler for name in reader.queues.names for kind in reader.queues.kinds_in(name)}
     values = {
         "wanted": wanted,
         "conditions": conditions,
         "tasks": page.tasks,
         "actions": [action for action in Action if any(action in one.status.actions for one in page.tasks)],
-        "older": link("list", conditions, {"from": field_of(page.next)}) if page.next else None,
+        "older": link("list", conditions, {"from": format_cursors(page.next)}) if page.next else None,
         "is_first": positions is None,
-        "is_short": len(page.tasks) < PAGE,
+        "is_short": len(page.tasks) < PAGE_SIZE,
         "names": sorted(one for one in handlers.difference(SHARED_HANDLERS) if not is_hashed(one)),
     }
     return Content("list.html", values)
 
 
-async def task(reader: Reader, visit: Visit) -> Content:
+async def task_detail(reader: TaskReader, visit: PageRequest) -> Content:
     """Show the task with any id or key. With `documents`, also its payload and its value."""
     text = visit.fields.get("id", "")
     text = text if is_ref(text) else parse_search(text)[0]
     if in_log := _NAME_AND_ID.fullmatch(text):
-        text = text if await find(reader, text) else in_log[1]
-    own = await find(reader, text)
+        text = text if await find_task(reader, text) else in_log[1]
+    own = await find_task(reader, text)
     if (found := own or await find_earlier_step(reader, text)) is None:
         return Content("unknown.html", {"text": text}, HTTPStatus.NOT_FOUND)
     values = {
-        "history": await history_for(reader, found),
-        "documents": await _documents(reader, found) if "documents" in visit.fields else None,
+        "history": await read_history(reader, found),
+        "documents": await _read_documents(reader, found) if "documents" in visit.fields else None,
         "later_step": "" if own or found.id in spellings_of(text) else text,
     }
     return Content("task.html", values)
 
 
-async def _documents(reader: Reader, found: Task) -> Documents:
+async def _read_documents(reader: TaskReader, found: Task) -> Documents:
     if found.facts.run is None:
         return Documents(None, None)
     if key_id_in(found.facts.run.task.handler_version):
@@ -162,7 +162,7 @@ async def _documents(reader: Reader, found: Task) -> Documents:
     return Documents(None if found.call is not None else bytes(whole.payload).decode(), value)
 
 
-async def workers(reader: Reader, _: Visit) -> Content:
+async def workers(reader: TaskReader, _: PageRequest) -> Content:
     """Show the workers, each with the tasks that it runs."""
     listed = sorted(reader.queues.workers, key=lambda one: (one.name, one.started_at))
     runs = await reader.runs([task_id for one in listed for task_id in one.task_ids][:FOUND_MAX])
@@ -173,10 +173,10 @@ async def workers(reader: Reader, _: Visit) -> Content:
     return Content("workers.html", {"workers": rows})
 
 
-async def schedules(reader: Reader, visit: Visit) -> Content:
+async def schedules(reader: TaskReader, visit: PageRequest) -> Content:
     """Show our schedules, each with its last task, and Celery's schedule if the workers run it."""
     after = visit.fields.get("after") or None
-    beat = BeatRows(reader.lanes, reader.settings.scope, budget_s=ANSWER_S)
+    beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
     lease = None if after else await beat.lease()
     values: dict[str, object] = {
         "lease": lease,
@@ -185,7 +185,7 @@ async def schedules(reader: Reader, visit: Visit) -> Content:
         "most_entries": MAX_ENTRIES,
     }
     try:
-        page = await reader.client.list_schedules(after=after, limit=PAGE)
+        page = await reader.client.list_schedules(after=after, limit=PAGE_SIZE)
     except HTTPError as error:
         if lease is None or error.code != ErrorCode.PERMISSION_DENIED:  # Celery's schedule needs no permission
             raise

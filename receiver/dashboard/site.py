@@ -17,97 +17,97 @@ from orbit.protocol.errors import InvalidValue
 from orbit.runtime.monitor import Page
 from orbit.sdk import HTTPError, InvalidRequest, OrbitError
 from receiver.dashboard import decisions, pages
-from receiver.dashboard.fields import count_in, link
-from receiver.dashboard.frame import FILES, Fragment, static_file
-from receiver.dashboard.visit import Connections, Unavailable
-from receiver.observe.flows import FATES, members_done
-from receiver.observe.tasks.causes import meaning_of
-from receiver.observe.tasks.reader import Reader, arguments_of
-from receiver.observe.tasks.state import State
+from receiver.dashboard.fields import link, parse_count
+from receiver.dashboard.frame import STATIC_FILES, Fragment, static_file
+from receiver.dashboard.request import Connections, Unavailable
+from receiver.observe.flow_problems import MEMBER_STATE_PHRASES, describe_completed_members
+from receiver.observe.tasks.causes import explain_cause
+from receiver.observe.tasks.reader import TaskReader, format_arguments
+from receiver.observe.tasks.state import DisplayState
 from receiver.records.fence import is_paused
 
 if TYPE_CHECKING:
     from jinja2 import Environment
 
-    from receiver.dashboard.visit import Visit
+    from receiver.dashboard.request import PageRequest
 
-ANSWER_S: Final = 20.0
+REQUEST_TIMEOUT_S: Final = 20.0
 """Less than the 30 s after which gunicorn kills its worker."""
 
 Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Connections]]
 """Opens the connections for one request. It can raise Unavailable, OrbitError and DatabaseError."""
-_View: TypeAlias = Callable[[Reader, "Visit"], Awaitable[Content | Page]]
+_View: TypeAlias = Callable[[TaskReader, "PageRequest"], Awaitable[Content | Page]]
 
-_REFUSALS: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT})
-_SURVEYS: Final = {"": pages.overview, "machinery": pages.machinery}
-_READING: Final[dict[str, _View]] = {
+_CLIENT_ERRORS: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT})
+_SURVEY_VIEWS: Final = {"": pages.overview, "machinery": pages.machinery}
+_READING_VIEWS: Final[dict[str, _View]] = {
     "list": pages.task_list,
-    "task": pages.task,
+    "task": pages.task_detail,
     "workers": pages.workers,
     "schedules": pages.schedules,
 }
-_CHANGING: Final[dict[str, _View]] = {
+_CHANGING_VIEWS: Final[dict[str, _View]] = {
     "change": decisions.change_tasks,
     "queue": decisions.change_queue,
     "run": decisions.run_schedule,
 }
-PATHS: Final = frozenset({*FILES, *_SURVEYS, *_READING, *_CHANGING})
+PATHS: Final = frozenset({*STATIC_FILES, *_SURVEY_VIEWS, *_READING_VIEWS, *_CHANGING_VIEWS})
 
 
-async def answer(visit: Visit, connect: Connect, within_s: float = ANSWER_S) -> Content | Page:
+async def respond(visit: PageRequest, connect: Connect, within_s: float = REQUEST_TIMEOUT_S) -> Content | Page:
     """Return what to `render`, or a finished answer. Safe to cancel."""
-    if visit.path in FILES:
+    if visit.path in STATIC_FILES:
         return static_file(visit.path)
-    found = await _content(visit, connect, within_s)
+    found = await _run_view_safely(visit, connect, within_s)
     if isinstance(found, Page):
         return found
     done = {
         "action": visit.fields.get("done"),
-        **{name: count_in(visit.fields, name) for name in (*decisions.COUNTS, "skipped")},
+        **{name: parse_count(visit.fields, name) for name in (*decisions.COUNT_FIELDS, "skipped")},
     }
     return found._replace(values={"visit": visit, "done": done, **found.values})
 
 
-async def _content(visit: Visit, connect: Connect, within_s: float) -> Content | Page:
+async def _run_view_safely(visit: PageRequest, connect: Connect, within_s: float) -> Content | Page:
     if visit.path not in PATHS:
-        return _message("There is no such page", "", HTTPStatus.NOT_FOUND)
-    if visit.path in _CHANGING and not visit.may_change:
-        return _message("You may not change tasks", visit.refusal, HTTPStatus.FORBIDDEN)
+        return _message_page("There is no such page", "", HTTPStatus.NOT_FOUND)
+    if visit.path in _CHANGING_VIEWS and not visit.may_change:
+        return _message_page("You may not change tasks", visit.read_only_reason, HTTPStatus.FORBIDDEN)
     try:
         async with asyncio.timeout(within_s), connect() as connections:
-            return await _show(visit, connections)
+            return await _run_view(visit, connections)
     except (InvalidValue, InvalidRequest) as error:
-        return _message("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
+        return _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
     except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
-        return _outage(visit, error)
+        return _error_page(visit, error)
 
 
-async def _show(visit: Visit, connections: Connections) -> Content | Page:
-    if visit.path in _SURVEYS:
-        return await _SURVEYS[visit.path](connections, visit)
-    if visit.path in _CHANGING and await is_paused(connections.lanes, connections.settings.scope):
+async def _run_view(visit: PageRequest, connections: Connections) -> Content | Page:
+    if visit.path in _SURVEY_VIEWS:
+        return await _SURVEY_VIEWS[visit.path](connections, visit)
+    if visit.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
-    reader = await Reader.open(connections.settings, connections.client, connections.lanes)
-    found = await (_READING | _CHANGING)[visit.path](reader, visit)
+    reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
+    found = await (_READING_VIEWS | _CHANGING_VIEWS)[visit.path](reader, visit)
     if isinstance(found, Page):
         return found
     return found._replace(values={"now": reader.now, "queues": reader.queues, **found.values})
 
 
-def _outage(visit: Visit, error: Exception) -> Content:
-    if isinstance(error, HTTPError) and error.status in _REFUSALS:
-        return _message("This cannot be done", error.message or "", HTTPStatus(error.status))
+def _error_page(visit: PageRequest, error: Exception) -> Content:
+    if isinstance(error, HTTPError) and error.status in _CLIENT_ERRORS:
+        return _message_page("This cannot be done", error.message or "", HTTPStatus(error.status))
     text = str(error) or "The database or Orbit has not answered in time."
     if isinstance(error, OrbitError | DatabaseError):
-        text = pages.reason_of(error)
+        text = pages.describe_error(error)
     if not (visit.is_post and "confirmed" in visit.fields):
-        return _message("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
+        return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
     again = {name: value for name, value in visit.fields.items() if name != visit.csrf[0]}
     values = {"title": "The change may not be complete", "text": text, "again": again}
     return Content("message.html", values, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
-def _message(title: str, text: str, status: HTTPStatus) -> Content:
+def _message_page(title: str, text: str, status: HTTPStatus) -> Content:
     return Content("message.html", {"title": title, "text": text}, status)
 
 
@@ -121,13 +121,17 @@ def render(content: Content) -> Fragment:
 @cache
 def _templates() -> Environment:
     templates = templates_of("receiver.dashboard")
-    templates.filters |= {"arguments": arguments_of, "meaning": meaning_of, "members_done": members_done}
-    templates.filters["local"] = _local
-    templates.globals |= {"link": link, "states": list(State), "fates": FATES}
+    templates.filters |= {
+        "arguments": format_arguments,
+        "meaning": explain_cause,
+        "members_done": describe_completed_members,
+    }
+    templates.filters["local"] = _format_local_time
+    templates.globals |= {"link": link, "states": list(DisplayState), "fates": MEMBER_STATE_PHRASES}
     return templates
 
 
-def _local(at: datetime, zone: tzinfo, pattern: str) -> str:
+def _format_local_time(at: datetime, zone: tzinfo, pattern: str) -> str:
     try:
         return at.replace(tzinfo=at.tzinfo or UTC).astimezone(zone).strftime(pattern)
     except OverflowError:  # such as an ETA on the last day of the year 9999

@@ -13,11 +13,11 @@ from orbit.page.share import Share, following_tasks, uninterrupted
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import site
-from receiver.dashboard.frame import framed
-from receiver.dashboard.visit import Connections, Unavailable, Visit
-from receiver.observe.page.facts import Facts
-from receiver.observe.page.views import Pages
-from receiver.observe.survey import CHECKS, DOUBT
+from receiver.dashboard.frame import render_in_frame
+from receiver.dashboard.request import Connections, PageRequest, Unavailable
+from receiver.observe.page.data import PageData
+from receiver.observe.page.views import ReceiverPages
+from receiver.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -28,21 +28,21 @@ if TYPE_CHECKING:
     from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
 
-ANSWER_S: Final = EXCHANGE_S - 0.5
+READ_TIMEOUT_S: Final = EXCHANGE_S - 0.5
 """The rest of the server's time is for making the page and sending it."""
-AT_ONCE: Final = 2
+MAX_CONCURRENT_REQUESTS: Final = 2
 """Further requests wait. All have one share of the time, so with many at once, none would be finished in time."""
 
 _NO_BUTTONS: Final = "For buttons, start the worker with --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
 
 
 @asynccontextmanager
-async def page(
+async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    facts, share = Facts(settings, client, monitor), Share()
-    machinery = Pages(facts, client, behind_dashboard=True)
+    facts, share = PageData(settings, client, monitor), Share()
+    machinery = ReceiverPages(facts, client, behind_dashboard=True)
     dashboard = Dashboard(access, facts, client, share, machinery.links)
     try:
         with following_tasks():
@@ -56,11 +56,11 @@ class Dashboard:
     """Turns a request into a visit, and puts a frame around the answer."""
 
     def __init__(
-        self, access: Access, facts: Facts, client: OrbitClient, share: Share, machinery: Mapping[str, str]
+        self, access: Access, facts: PageData, client: OrbitClient, share: Share, machinery: Mapping[str, str]
     ) -> None:
         self._client = client
         self._access, self._facts, self._share, self._machinery = access, facts, share, machinery
-        self._places = asyncio.Semaphore(AT_ONCE)
+        self._places = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     def views(self) -> dict[str, View]:
         """Return the function for each path."""
@@ -69,27 +69,27 @@ class Dashboard:
     async def _send_page(self, request: Request) -> Page:
         return await self._share.run(self._make_page(self._visit_of(request)))
 
-    def _visit_of(self, request: Request) -> Visit:
+    def _visit_of(self, request: Request) -> PageRequest:
         has_buttons = self._access.has_buttons
-        return Visit(
+        return PageRequest(
             path=request.path.removeprefix("/"),
             fields={**request.query, **(request.form or {})},
             is_post=request.form is not None,
             user=user_of(request),
             may_change=has_buttons,
-            refusal="" if has_buttons else _NO_BUTTONS,
+            read_only_reason="" if has_buttons else _NO_BUTTONS,
             csrf=(CSRF_FIELD, self._access.csrf) if has_buttons else ("", ""),
             machinery=self._machinery,
         )
 
-    async def _make_page(self, visit: Visit) -> Page:
+    async def _make_page(self, visit: PageRequest) -> Page:
         # `_connect` has a shorter limit, because it can say more about the reason.
-        found = await site.answer(visit, partial(self._connect, visit.user), within_s=EXCHANGE_S)
+        found = await site.respond(visit, partial(self._connect, visit.user), within_s=EXCHANGE_S)
         if isinstance(found, Page):
             return found
         fragment = site.render(found)
         # A proxy that probes the first page must not take it away during an outage, when it is needed most.
-        return framed(fragment if visit.path else fragment._replace(status=HTTPStatus.OK))
+        return render_in_frame(fragment if visit.path else fragment._replace(status=HTTPStatus.OK))
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:
@@ -97,20 +97,23 @@ class Dashboard:
         settings, credentials = self._facts.settings, self._client.credentials  # they can have been replaced
         checks: dict[str, str | None] = {}
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(READ_TIMEOUT_S):
                 async with uninterrupted():  # /readyz waits for the same answer
                     checks = await self._facts.monitor.checks()
                 async with (
                     self._places,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
-                    instance = {CHECKS: dict(checks), DOUBT: self._facts.monitor.health.oldest_doubt_s}
+                    instance = {
+                        CHECKS_KEY: dict(checks),
+                        UNCONFIRMED_AGE_KEY: self._facts.monitor.health.oldest_doubt_s,
+                    }
                     yield Connections(settings, client, self._facts.lanes, instance)
         except TimeoutError:
-            raise Unavailable(_reason_of_delay(checks)) from None
+            raise Unavailable(_explain_timeout(checks)) from None
 
 
-def _reason_of_delay(checks: Mapping[str, str | None]) -> str:
+def _explain_timeout(checks: Mapping[str, str | None]) -> str:
     if failing := "; ".join(f"{name}: {problem}" for name, problem in checks.items() if problem):
         return f"There was no answer in time. These checks of the worker fail: {failing}."
     return "The database or Orbit has not answered in time, or this worker has too many visitors."

@@ -23,21 +23,21 @@ if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
     from receiver.quarantine.rows import Quarantine
 
-AGAIN: Final = 3
+REPORTED_ATTEMPTS: Final = 3
 """An event that is still not acknowledged in this attempt is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
 """The cause of a delivery whose event a person has discarded in the quarantine, but not yet in Orbit."""
 
-DISCARDS_S: Final = 1.0
-_WAITING: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
+QUARANTINE_TIMEOUT_S: Final = 1.0
+_WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
 
 
 class Backlog(NamedTuple):
     """The state of a subscription.
 
     `behind_s` is the age of the oldest PENDING or LEASED delivery, and `overdue_s` the longest time that one has waited
-    for a receiver. `again` has the events that were sent at least AGAIN times, although no receiver has reported the
+    for a receiver. `again` has the events that were sent at least REPORTED_ATTEMPTS times, although no receiver has reported the
     cause of a failure. `capped` has the states with more deliveries than were counted.
 
     `failing` counts the failed deliveries by cause, and `given_up` the EXPIRED ones among them. Those that expired
@@ -63,7 +63,7 @@ class Backlog(NamedTuple):
     @property
     def waiting(self) -> int:
         """The number of deliveries that will still be sent, or are being stored."""
-        return sum(self.deliveries[state] for state in _WAITING)
+        return sum(self.deliveries[state] for state in _WAITING_STATES)
 
 
 async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> Backlog:
@@ -72,15 +72,17 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
-    first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING}
+    first = {
+        state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING_STATES
+    }
     waiting = [one for page in first.values() for one in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
-        async with asyncio.timeout(DISCARDS_S):
+        async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             discarded = await quarantine.discarded_among([one.event_id for one in (*waiting, *expired) if one.epoch])
-    given_up = Counter(cause_of(one, discarded) for one in expired)
+    given_up = Counter(delivery_cause(one, discarded) for one in expired)
     failed = [group for group in failures.causes if group.cause != RETRYING] if failures else []
     failing = given_up + Counter({group.cause: group.waiting for group in failed})
     for one in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
@@ -95,7 +97,9 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         | {DeliveryState.EXPIRED: len(expired)},
         behind_s=max((_age_s(one.created_at) for one in waiting if one.cause != RETRYING), default=0.0),
         overdue_s=max(map(_overdue_s, waiting), default=0.0),
-        again=[one.event_id for one in waiting if one.attempts >= AGAIN and not cause_of(one, discarded)],
+        again=[
+            one.event_id for one in waiting if one.attempts >= REPORTED_ATTEMPTS and not delivery_cause(one, discarded)
+        ],
         failing=+failing,
         given_up=given_up,
         uncounted=uncounted if failures else "Orbit's node is too old to count failing results",
@@ -103,7 +107,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     )
 
 
-def cause_of(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None:
+def delivery_cause(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None:
     """Return why a delivery is not acknowledged. `discarded` are events that the quarantine has as discarded."""
     return DISCARDED if delivery.event_id in discarded else delivery.cause or None
 

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from receiver.records.beat.entries import BeatEntry
     from receiver.records.beat.lease import Lease
 
-GAP_S: Final = 60.0
+MAX_LEADERLESS_S: Final = 60.0
 """A shorter time with nobody in charge is a takeover or a restart. A task in the outbox may wait just as long."""
 
 
-class BeatRows:
+class BeatStore:
     """Reads the lease and the entries of one receiver. The methods raise DatabaseError, and are safe to cancel."""
 
     def __init__(self, lanes: Lane | LanePool, scope: Mapping[str, str], *, budget_s: float) -> None:
@@ -56,7 +56,7 @@ def _is_vacant(lease: Lease | None) -> bool:
     return lease is not None and not lease.is_held
 
 
-def is_working(lease: Lease) -> bool:
+def is_scheduler_working(lease: Lease) -> bool:
     """Whether entries are being sent. Workers that take turns at a failing scheduler also hold the lease. No I/O."""
     return lease.is_held and lease.holder.failure is None
 
@@ -69,7 +69,7 @@ def beat_problems(lease: Lease | None) -> Iterator[Problem]:
     if lease is None:
         return
     holder, vacant_s = lease.holder, (lease.now - lease.until).total_seconds()
-    if vacant_s > GAP_S:
+    if vacant_s > MAX_LEADERLESS_S:
         why = f", and {holder.failure}" if holder.failure else ""
         yield Problem(
             source="beat",
@@ -90,7 +90,7 @@ def beat_problems(lease: Lease | None) -> Iterator[Problem]:
         )
 
 
-def beat_fields(lease: Lease, entries: Sequence[BeatEntry]) -> dict[str, Any]:
+def beat_status_fields(lease: Lease, entries: Sequence[BeatEntry]) -> dict[str, Any]:
     """Return the fields that `status` prints. No I/O."""
     return {
         "beat_in_charge": lease.holder.worker if lease.is_held else None,

@@ -10,7 +10,7 @@ from orbit.protocol.celery import continuation_in
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.attempts import RETRYING
-from receiver.observe.flows import progress_of
+from receiver.observe.flow_problems import describe_progress
 from receiver.records.event_sql import KEY_INDEX
 from receiver.records.outbox.states import RowState
 from receiver.records.queries import TooLarge
@@ -51,7 +51,7 @@ class FailedResult(NamedTuple):
         return self.cause == RETRYING
 
 
-class Told(msgspec.Struct):
+class EventSummary(msgspec.Struct):
     """The fields of a stored event that are displayed. Each has a default, because the stored text may be damaged."""
 
     event_id: str = ""
@@ -66,37 +66,37 @@ class Told(msgspec.Struct):
     labels: dict[str, str] = {}
 
 
-class _WithResult(msgspec.Struct):
+class _EventResult(msgspec.Struct):
     result: msgspec.Raw = msgspec.Raw()
 
 
-def told_by(stored: StoredEvent) -> Told:
+def summarize_event(stored: StoredEvent) -> EventSummary:
     """Read a stored event for display. A success that only continues its task gets the code of Celery's retry."""
     try:
-        told = msgspec.json.decode(stored.event, type=Told)
-        result = bytes(msgspec.json.decode(stored.event, type=_WithResult).result).decode()
+        told = msgspec.json.decode(stored.event, type=EventSummary)
+        result = bytes(msgspec.json.decode(stored.event, type=_EventResult).result).decode()
     except msgspec.MsgspecError:
-        return Told()
+        return EventSummary()
     return msgspec.structs.replace(told, error_code=told.error_code or continuation_in(result) or "")
 
 
-async def with_progress(flows: FlowReader, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
+async def add_flow_progress(flows: FlowReader, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
     """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
     found = await flows.of_keys([one.key for one in entries if one.state == RowState.BLOCKED])
     reasons = {
-        (one.join.key, one.join.queue_id): progress_of(await flows.with_members(one) if members else one)
+        (one.join.key, one.join.queue_id): describe_progress(await flows.with_members(one) if members else one)
         for one in found
     }
     return [one._replace(reason=reasons.get((one.key, one.queue_id), one.reason)) for one in entries]
 
 
-async def by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:
+async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:
     """Return stored events of the tasks with a key, oldest first. Raises NoKeyIndex and NotCommitted. Safe to cancel.
 
     For a large inbox without the index, Orbit names the tasks, and only the last event of each is returned.
     """
     try:
-        return [one for one in await queries.keyed(key) if told_by(one).key == key]
+        return [one for one in await queries.keyed(key) if summarize_event(one).key == key]
     except TooLarge:
         try:
             page = await client.find_tasks(key)
@@ -106,7 +106,7 @@ async def by_key(queries: Queries, client: OrbitClient, key: str) -> list[Stored
     return await queries.events([view.last_event_id for view in views if view is not None])
 
 
-async def failed_in_orbit(
+async def find_failed_results(
     client: OrbitClient, subscription_id: str, task_id: str | None, key: str | None
 ) -> list[FailedResult]:
     """Ask Orbit for the failed results of a task, or without `task_id` of a key. A key needs tasks:read.

@@ -28,19 +28,19 @@ if TYPE_CHECKING:
     from receiver.handler.mistakes import Mistakes
     from receiver.settings import ConsumeSettings, Settings
 
-MOST: Final = 20
+MAX_SHOWN: Final = 20
 """At most this many mistakes are shown. Further ones appear when these are dismissed."""
-PAUSE_S: Final = 1.0
+WRITE_INTERVAL_S: Final = 1.0
 """A handler can make a mistake for every event, so they are written at most this often."""
 
-_PREFIX: Final = "mistake:"
-_HANDLER: Final = "configured_handler"
+_MISTAKE_KEY_PREFIX: Final = "mistake:"
+_HANDLER_KEY: Final = "configured_handler"
 """The `handler_name` with which a receiver has last started. It is empty once the receiver has run without one."""
 
 _log: Final = get_logger(__name__)
 
 
-class Recorded(NamedTuple):
+class RecordedMistake(NamedTuple):
     """A mistake, with the event and the time at which it was last made."""
 
     mistake: Mistake
@@ -48,7 +48,7 @@ class Recorded(NamedTuple):
     at: datetime
 
 
-async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) -> Never:
+async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) -> Never:
     """Write mistakes to `receiver_state` as they are made. Safe to cancel.
 
     This uses separate transactions, because the transaction of the event may roll back.
@@ -60,51 +60,55 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
         unwritten |= mistakes.take()
         values = {one: msgspec.json.encode([*one, event_id]).decode() for one, event_id in unwritten.items()}
         try:
-            await lanes.run(partial(_write, scope, values), budget_s=state.CALL_S)
+            await lanes.run(partial(_write_mistakes, scope, values), budget_s=state.CALL_S)
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
             if isinstance(error, NotCommitted) and not error.kind.passes:
                 unwritten.clear()  # the log has them, and the start has warned that the table cannot be used
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(WRITE_INTERVAL_S)
 
 
-async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
+async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
     """Remember with which handler the receiver is configured, before events are stored.
 
     Record a mistake in two cases: a receiver name starts for the first time while another name has the same handler, or
     a handler is set again after the receiver has run without one. Both can be intended, so they are not refused. Raises
     NotCommitted. Safe to cancel.
     """
-    name, before = settings.handler_name, await usual_handler(lane, settings)
+    name, before = settings.handler_name, await read_configured_handler(lane, settings)
     if (before or "") == name or await state.usable(lane) is not None:
         return
 
     async def work(transaction: Transaction) -> None:
-        if await state.read(transaction, settings.scope, _HANDLER, lock=True) == before:  # else a later start has won
-            await state.write(transaction, settings.scope, _HANDLER, name)
+        if (
+            await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == before
+        ):  # else a later start has won
+            await state.write(transaction, settings.scope, _HANDLER_KEY, name)
 
     with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
-        if before is None and (other := await twin(lane, settings, earlier_names)):
-            await note(lane, settings, MistakeKind.SAME_HANDLER, other)
+        if before is None and (other := await find_receiver_with_same_handler(lane, settings, earlier_names)):
+            await record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
         if before == "":
-            await note(lane, settings, MistakeKind.LEFT_OUT)
+            await record_configuration_mistake(lane, settings, MistakeKind.LEFT_OUT)
         await lane.run(work, budget_s=state.CALL_S)
 
 
-async def usual_handler(lane: Lane, settings: Settings) -> str | None:
+async def read_configured_handler(lane: Lane, settings: Settings) -> str | None:
     """Return the `handler_name` with which the receiver has last started. Raises NotCommitted. Safe to cancel."""
-    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _HANDLER), budget_s=state.CALL_S))
+    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _HANDLER_KEY), budget_s=state.CALL_S))
 
 
-async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> str | None:
+async def find_receiver_with_same_handler(
+    lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]
+) -> str | None:
     """Return another receiver of this queue and database with the same handler. Raises NotCommitted. Safe to cancel."""
     names = [settings.consumer_name, *earlier_names]
     rows = Rows(lane, settings.scope, state.CALL_S)
-    found = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER, names=names)
+    found = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names)
     return next((other for other, name in found if is_named(settings.handler, name)), None)
 
 
-async def note(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others: str) -> None:
+async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others: str) -> None:
     """Log and record a mistake in the configuration, under this receiver's name and the names in `others`.
 
     This receiver's name may be mistyped, and then nobody reads its status.
@@ -115,32 +119,34 @@ async def note(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others
     async def work(transaction: Transaction) -> None:
         values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
         for name in sorted((settings.consumer_name, *others)):
-            await _write(settings.scope | {"consumer_name": name}, values, transaction)
+            await _write_mistakes(settings.scope | {"consumer_name": name}, values, transaction)
 
     await lane.run(work, budget_s=state.CALL_S)
 
 
-async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Recorded]:
+async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> list[RecordedMistake]:
     """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
     found = []
-    for row in await state.with_prefix(lane, settings.scope, _PREFIX, MOST):
+    for row in await state.with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
         try:
             kind, line, event_id = msgspec.json.decode(row.value, type=tuple[MistakeKind, str, str])
         except msgspec.MsgspecError:
             continue  # another version has written it
         if not (kind is MistakeKind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
-            found.append(Recorded(Mistake(kind, line), event_id, row.updated_at))
+            found.append(RecordedMistake(Mistake(kind, line), event_id, row.updated_at))
     return found
 
 
-async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[Recorded]:
-    """Forget the mistakes that `recorded` returns, and return them. Raises DatabaseError. Safe to cancel and repeat."""
-    if found := await recorded(lane, settings):
-        await lane.run(partial(_write, settings.scope, {one.mistake: "" for one in found}), budget_s=state.CALL_S)
+async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[RecordedMistake]:
+    """Forget the mistakes that `read_mistakes` returns, and return them. Raises DatabaseError. Safe to cancel and repeat."""
+    if found := await read_mistakes(lane, settings):
+        await lane.run(
+            partial(_write_mistakes, settings.scope, {one.mistake: "" for one in found}), budget_s=state.CALL_S
+        )
     return found
 
 
-async def _write(scope: Mapping[str, str], values: Mapping[Mistake, str], transaction: Transaction) -> None:
+async def _write_mistakes(scope: Mapping[str, str], values: Mapping[Mistake, str], transaction: Transaction) -> None:
     for mistake, value in sorted(values.items()):
-        name = f"{_PREFIX}{mistake.kind}:{sha256(mistake.line.encode()).hexdigest()}"
+        name = f"{_MISTAKE_KEY_PREFIX}{mistake.kind}:{sha256(mistake.line.encode()).hexdigest()}"
         await state.write(transaction, scope, name, value)

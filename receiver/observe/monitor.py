@@ -18,7 +18,7 @@ from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
-from receiver.observe.beat import BeatRows, is_working
+from receiver.observe.beat import BeatStore, is_scheduler_working
 from receiver.records.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from receiver.handler.mistakes import Mistakes
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
-    from receiver.observe.node import NodeReader
+    from receiver.observe.embedded_node import EmbeddedNodeClient
     from receiver.observe.tally import Tally
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import QuarantineWriter
@@ -40,19 +40,21 @@ if TYPE_CHECKING:
     from receiver.records.beat.lease import Lease
     from receiver.restore.watch import LossWatch
 
-ANSWER_S: Final = 2.0
+DATABASE_TIMEOUT_S: Final = 2.0
 """The database must answer within this time."""
 
-ASK_EVERY_S: Final = 1.0
+DATABASE_CHECK_INTERVAL_S: Final = 1.0
 """The database is asked at most this often, however many requests there are."""
 
-LOOK_UP: Final = 64
+MAX_IN_DOUBT_PER_QUERY: Final = 64
 """One query checks at most this many events in doubt."""
 
-COUNT_EVERY_S: Final = 10.0
+COUNT_INTERVAL_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""
 
-_TESTED: Final = "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
+_DEFAULT_OUTAGE_REASON: Final = (
+    "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
+)
 
 
 class Monitor:
@@ -76,7 +78,7 @@ class Monitor:
         loss: LossWatch,
         relay: Relay,
         count_waiting: Callable[[], Awaitable[dict[str, int] | None]],
-        node: NodeReader | None = None,
+        node: EmbeddedNodeClient | None = None,
     ) -> None:
         self.node = node
         """The node of an embedded Orbit."""
@@ -92,16 +94,16 @@ class Monitor:
         self._mistakes = mistakes
         self.loss = loss
         self._draining = draining
-        self._database = Recent(self._ask, every_s=ASK_EVERY_S)
-        self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
-        self.waiting = Recent(count_waiting, every_s=COUNT_EVERY_S)
+        self._database = Recent(self._ask, every_s=DATABASE_CHECK_INTERVAL_S)
+        self._quarantined = Recent(self._count, every_s=COUNT_INTERVAL_S)
+        self.waiting = Recent(count_waiting, every_s=COUNT_INTERVAL_S)
         """The due tasks by queue name, or None if they are not known."""
         self.relay = relay
         self._more_checks: dict[str, Callable[[], str | None]] = {}
-        self.stalled: Callable[[], str | None] = lambda: None
+        self.restart_reason: Callable[[], str | None] = lambda: None
         """Returns why another part of the process needs a restart, or None."""
-        self._unsent = Recent(self._summarise, every_s=COUNT_EVERY_S)
-        self._beat = Recent(self._read_lease, every_s=COUNT_EVERY_S)
+        self._unsent = Recent(self._summarise, every_s=COUNT_INTERVAL_S)
+        self._beat = Recent(self._read_lease, every_s=COUNT_INTERVAL_S)
 
     @property
     def pages(self) -> Pages:
@@ -124,7 +126,9 @@ class Monitor:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
         failure = self.tally.handler_failure
-        outage = f"events cannot be stored; {self.health.reason or _TESTED}" if self.health.outage else None
+        outage = (
+            f"events cannot be stored; {self.health.reason or _DEFAULT_OUTAGE_REASON}" if self.health.outage else None
+        )
         return {
             "database": database and as_typed(database),
             "orbit": None if self.consumer.connected else "not connected",
@@ -136,7 +140,7 @@ class Monitor:
 
     async def alive(self) -> Page:
         """Answer 200, or 503 if the process needs a restart."""
-        return await alive(self.stalled())
+        return await alive(self.restart_reason())
 
     async def ready(self) -> Page:
         """Answer 200 if there are no problems, otherwise 503 with them."""
@@ -173,33 +177,33 @@ class Monitor:
         there is no need to wait for the event's next delivery.
         """
         try:
-            asked = list(islice(self.health.in_doubt, LOOK_UP))
-            self.health.record_settled(await self._store.recorded(asked, budget_s=ANSWER_S))
+            asked = list(islice(self.health.in_doubt, MAX_IN_DOUBT_PER_QUERY))
+            self.health.record_settled(await self._store.recorded(asked, budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
-                return f"no answer within {ANSWER_S:.0f} s"
+                return f"no answer within {DATABASE_TIMEOUT_S:.0f} s"
             return str(error)
         return None
 
     async def _count(self) -> int | None:
         """Count the refused events that wait for a person, or return None if the database does not tell."""
         try:
-            return len(await self._quarantine.open_delivery_ids(budget_s=ANSWER_S))
+            return len(await self._quarantine.open_delivery_ids(budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError:
             return None
 
     async def _summarise(self) -> tuple[Summary, FlowOverview] | None:
         queue_id = self._store.scope["queue_id"]
         try:
-            summary = await Outbox(self.lanes, queue_id, budget_s=ANSWER_S).summary()
-            flows = await FlowReader(self.lanes, queue_id, budget_s=ANSWER_S).overview(described=0)
+            summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()
+            flows = await FlowReader(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).overview(described=0)
         except DatabaseError:
             return None
         return summary or Summary(), flows or FlowOverview()
 
     async def _read_lease(self) -> Lease | None:
         try:
-            return await BeatRows(self.lanes, self._store.scope, budget_s=ANSWER_S).lease()
+            return await BeatStore(self.lanes, self._store.scope, budget_s=DATABASE_TIMEOUT_S).lease()
         except DatabaseError:
             return None
 
@@ -208,7 +212,7 @@ class Monitor:
             "receiver_beat_in_charge",
             "1 for the worker that runs Celery's scheduler; 0 for the last one if there is no leader or it fails."
             " Absent before the first --beat, and after `receiver dismiss`.",
-            {} if lease is None else {lease.holder.worker: is_working(lease)},
+            {} if lease is None else {lease.holder.worker: is_scheduler_working(lease)},
             "worker",
         )
 
@@ -261,7 +265,7 @@ class Monitor:
         yield metrics.gauge(
             "receiver_recent_events",
             "Events of the last 15 minutes, by whether they were stored.",
-            {"stored": tally.lately.stored, "not_stored": tally.lately.others},
+            {"stored": tally.recent_totals.stored, "not_stored": tally.recent_totals.others},
             "result",
         )
         yield metrics.histogram(
@@ -275,7 +279,7 @@ class Monitor:
         yield metrics.gauge(
             "receiver_last_applied_timestamp_seconds",
             "When an event last updated a view, in Unix time; 0 if none has since the start.",
-            tally.last_applied,
+            tally.last_applied_at,
         )
         yield metrics.counter(
             "receiver_last_attempts_total",

@@ -13,11 +13,11 @@ from receiver.app.exactly_once import USE_ONCE
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
-from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.observe.backlog import DISCARDED, REPORTED_ATTEMPTS
 from receiver.observe.beat import beat_problems
-from receiver.observe.flows import flow_problems
-from receiver.observe.outbox import lost_tasks_problem, outbox_problems
-from receiver.observe.tally import FAILURES
+from receiver.observe.flow_problems import flow_problems
+from receiver.observe.outbox_problems import lost_tasks_problem, outbox_problems
+from receiver.observe.tally import FAILURE_THRESHOLD
 from receiver.records.quarantine import MOST
 
 if TYPE_CHECKING:
@@ -25,31 +25,33 @@ if TYPE_CHECKING:
 
     from receiver.flows.reading import FlowOverview
     from receiver.observe.backlog import Backlog
-    from receiver.observe.mistakes import Recorded
+    from receiver.observe.mistakes import RecordedMistake
     from receiver.records.beat.lease import Lease
     from receiver.records.outbox.rows import Listed, Summary
 
-STORING_S: Final = 60.0
+RECENTLY_STORED_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
-DOUBT_S: Final = 60.0
-UNSENT_S: Final = 60.0
-BEHIND_S: Final = 300.0
+MAX_UNCONFIRMED_S: Final = 60.0
+MAX_UNSENT_S: Final = 60.0
+MAX_OVERDUE_S: Final = 300.0
 """After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
-_REPAIR: Final = (
+_FIX_HANDLER_ADVICE: Final = (
     "Repair the task if it has exactly_once, and otherwise the function that handles its results. If you change code,"
     " restart the workers or receivers."
 )
-_TOO_SLOW: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
+_SLOW_BODY_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How the causes begin that a slow body has, before and after it has lost its option."""
-_RESUBMIT: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE} instead."
-_STAY_MISSING: Final = (
+_SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE} instead."
+_REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
 )
-_IN_A_ROW: Final = f"Your handler has failed for at least {FAILURES} new events in a row"
-_STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
+_HANDLER_KEEPS_FAILING: Final = f"Your handler has failed for at least {FAILURE_THRESHOLD} new events in a row"
+_WINDOW_FULL: Final = (
+    "No other events are sent, because expired deliveries take all places in the subscription's window. "
+)
 
 NO_QUARANTINE: Final = Problem(
     source="database",
@@ -67,7 +69,7 @@ _PAUSED: Final = Problem(
 )
 
 
-def problems(
+def find_problems(
     checks: Mapping[str, str | None],
     database: str | None,
     backlog: Backlog | str,
@@ -78,7 +80,7 @@ def problems(
     gone: int = 0,
     doubt_s: float = 0.0,
     storing: bool = False,
-    mistakes: Iterable[Recorded] = (),
+    mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
     outbox: Summary | None = None,
     lost_tasks: Listed | None = None,
@@ -92,17 +94,17 @@ def problems(
     event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
     submitted, but Orbit does not have them. `beat` is the lease of the workers with `--beat`.
     """
-    found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes)]
-    found += outbox_problems(outbox, late_s=UNSENT_S)
+    found = [*[_PAUSED] * paused, *_readiness_problems(checks, database), *map(_mistake_problem, mistakes)]
+    found += outbox_problems(outbox, late_s=MAX_UNSENT_S)
     failing = {} if isinstance(backlog, str) else backlog.failing
     repeated = checks.get("handler")
     # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
-    if repeated and not paused and not any(map(_of_handler, failing)):
+    if repeated and not paused and not any(map(_is_handler_failure, failing)):
         found.append(
             Problem(
                 source="receiver: handler",
-                title=_IN_A_ROW,
-                advice=f"{_sentence(repeated)} {_REPAIR} Until then Orbit keeps the events.",
+                title=_HANDLER_KEEPS_FAILING,
+                advice=f"{_as_sentence(repeated)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
                 section="ReceiverRefusesEvents",
                 urgent=True,
                 link="#refused",
@@ -111,7 +113,7 @@ def problems(
         )
     # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
-    if doubt_s > DOUBT_S:
+    if doubt_s > MAX_UNCONFIRMED_S:
         found.append(
             Problem(
                 title=f"For {span(doubt_s)}, it is not known whether an event is stored",
@@ -127,7 +129,7 @@ def problems(
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
                 " because it is called again, and that no backup is still being loaded."
-                f"{_STAY_MISSING if refused > 0 else ''} Then run:",
+                f"{_REFUSED_IN_REPLAY_ADVICE if refused > 0 else ''} Then run:",
                 command="receiver replay --missing",
                 section="ReceiverEventsMissing",
                 urgent=True,
@@ -135,7 +137,7 @@ def problems(
         )
     if refused > 0 and not repeated and not paused:
         uncounted = None if isinstance(backlog, str) else backlog.uncounted
-        found.append(_quarantined(refused, uncounted, restored=bool(missing)))
+        found.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
     if gone:
         found.append(
             Problem(
@@ -152,7 +154,7 @@ def problems(
         found.append(lost_tasks_problem(lost_tasks))
     if flows is not None and not paused:
         # A replay may still bring back a chord.
-        found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=UNSENT_S)
+        found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=MAX_UNSENT_S)
     if not paused:  # the lease is that of the backup
         found += beat_problems(beat)
     if isinstance(backlog, str):
@@ -161,25 +163,27 @@ def problems(
                 Problem(
                     source="Orbit",
                     title="Orbit does not say what is waiting",
-                    advice=f"{_sentence(backlog)} So it is not known how many events wait.",
+                    advice=f"{_as_sentence(backlog)} So it is not known how many events wait.",
                 )
             )
     else:
         unready = any(text for name, text in checks.items() if name != "worker")
         explained = paused or bool(database) or unready or backlog.stopped
         causes = [] if paused else backlog.failing.most_common()
-        found += (_failing(backlog, cause, repeated=bool(repeated)) for cause, _ in causes)
-        found += _waiting(backlog, subscription_id, max(refused, 0), explained=explained, storing=storing)
+        found += (_failed_deliveries_problem(backlog, cause, repeated=bool(repeated)) for cause, _ in causes)
+        found += _waiting_deliveries_problems(
+            backlog, subscription_id, max(refused, 0), explained=explained, storing=storing
+        )
     return sorted(found, key=lambda one: not one.urgent)
 
 
-def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
+def _readiness_problems(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
     failed = {name: text for name, text in checks.items() if text} | ({"database": database} if database else {})
     if "database" in failed:
         yield Problem(
             source="database",
             title="The database does not answer",
-            advice=f"{_sentence(failed['database'])} Repair the database. Then the receiver continues by itself, within"
+            advice=f"{_as_sentence(failed['database'])} Repair the database. Then the receiver continues by itself, within"
             " 30 s, unless it has paused for a restore. Until then Orbit keeps the events.",
             section="ReceiverCannotStore",
             urgent=True,
@@ -188,7 +192,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         yield Problem(
             source="receiver: outage",
             title="The receiver takes no events",
-            advice=_sentence(failed["outage"]),
+            advice=_as_sentence(failed["outage"]),
             section="ReceiverCannotStore",
             urgent=True,
         )
@@ -210,7 +214,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         yield Problem(
             source="receiver: worker",
             title="The worker cannot run tasks",
-            advice=f"{_sentence(failed['worker'])} Its log has the details. If this lasts, restart it.",
+            advice=f"{_as_sentence(failed['worker'])} Its log has the details. If this lasts, restart it.",
             section="OrbitTasksWait",
             urgent=True,
         )
@@ -222,7 +226,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
 
 
-def _mistake(recorded: Recorded) -> Problem:
+def _mistake_problem(recorded: RecordedMistake) -> Problem:
     event = f", for event {recorded.event_id}" if recorded.event_id else ""
     return Problem(
         source="handler",
@@ -235,7 +239,7 @@ def _mistake(recorded: Recorded) -> Problem:
     )
 
 
-def _quarantined(count: int, uncounted: str | None, *, restored: bool) -> Problem:
+def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) -> Problem:
     more = "" if uncounted is None else f" {uncounted}, and the quarantine keeps at most {MOST:,}: there can be more."
     if restored:
         more += " Discard none before the replay, because a backup also brings back refusals that were settled since."
@@ -252,7 +256,7 @@ def _quarantined(count: int, uncounted: str | None, *, restored: bool) -> Proble
     )
 
 
-def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
+def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
     """Describe the deliveries of one cause. With `repeated`, the handler has failed for several events in a row."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
@@ -266,15 +270,19 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {run}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
-        repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
+        repair = f"`receiver quarantine list` has the details. {_FIX_HANDLER_ADVICE if _is_handler_failure(cause) else 'Remove the cause.'}"
         if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
         if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
             repair = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
-        if cause.startswith(_TOO_SLOW):
-            repair += _RESUBMIT
-        advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"
-    stopped = _STOPPED if expired and backlog.stopped else ""
+        if cause.startswith(_SLOW_BODY_CAUSES):
+            repair += _SLOW_BODY_ADVICE
+        advice = (
+            f"{_HANDLER_KEEPS_FAILING}. {repair} {run}"
+            if repeated and _is_handler_failure(cause)
+            else f"{repair} {run}"
+        )
+    stopped = _WINDOW_FULL if expired and backlog.stopped else ""
     return Problem(
         source="Orbit",
         title=title,
@@ -284,15 +292,17 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         urgent=cause != DISCARDED or bool(stopped),
         link=None if cause in {None, DISCARDED} else "#refused",
         # The advice for these has more than a retry can do.
-        tasks=None if stopped or cause in {None, DISCARDED} or (cause or "").startswith(_TOO_SLOW) else "result",
+        tasks=None
+        if stopped or cause in {None, DISCARDED} or (cause or "").startswith(_SLOW_BODY_CAUSES)
+        else "result",
     )
 
 
-def _of_handler(cause: str | None) -> bool:
+def _is_handler_failure(cause: str | None) -> bool:
     return cause is not None and read_cause(cause).outcome == Outcome.HANDLER_FAILED
 
 
-def _waiting(
+def _waiting_deliveries_problems(
     backlog: Backlog, subscription_id: str, refused: int, *, explained: bool, storing: bool
 ) -> Iterator[Problem]:
     """Yield the problems of deliveries that wait without a known cause of failure.
@@ -302,9 +312,9 @@ def _waiting(
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",
-            title=f"An event was sent at least {AGAIN} times and is not acknowledged"
+            title=f"An event was sent at least {REPORTED_ATTEMPTS} times and is not acknowledged"
             if len(backlog.again) == 1
-            else f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
+            else f"{len(backlog.again)} events were sent at least {REPORTED_ATTEMPTS} times and are not acknowledged",
             advice=f"Unless the receiver was killed, its log has the reasons, as for event {backlog.again[0]}.",
         )
     if not backlog.enabled:
@@ -315,7 +325,7 @@ def _waiting(
             command=f"orbit sub resume {subscription_id}",
             section="OrbitDeliveriesWait",
         )
-    elif backlog.overdue_s > BEHIND_S and not explained:
+    elif backlog.overdue_s > MAX_OVERDUE_S and not explained:
         yield Problem(
             source="Orbit",
             title=f"The oldest waiting event is {span(backlog.overdue_s)} old",
@@ -328,5 +338,5 @@ def _waiting(
         )
 
 
-def _sentence(reason: str) -> str:
+def _as_sentence(reason: str) -> str:
     return f"{reason[:1].upper()}{reason[1:].rstrip('.')}."

@@ -18,14 +18,19 @@ from orbit.sdk import OrbitClient, OrbitError
 from receiver.explanations import explain_error
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import read_backlog
-from receiver.observe.beat import BeatRows, beat_fields
-from receiver.observe.flows import failed_chords, fields_of
-from receiver.observe.mistakes import Recorded, recorded
-from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
-from receiver.observe.recent import RecentSearches
-from receiver.observe.stalls.flows import SEARCH_S, SEARCHED, SEARCHED_BRIEFLY, StallCheck, Stalls
-from receiver.observe.stalls.internal import Cancelled, cancelled_chords, failing_internal_tasks
-from receiver.observe.stalls.report import cancelled_problem, internal_note, internal_problem, stall_problems
+from receiver.observe.beat import BeatStore, beat_status_fields
+from receiver.observe.flow_problems import describe_failed_chords, flow_status_fields
+from receiver.observe.mistakes import RecordedMistake, read_mistakes
+from receiver.observe.problems import NO_QUARANTINE, RECENTLY_STORED_S, find_problems
+from receiver.observe.search_cache import EmptySearchCache
+from receiver.observe.stalls.flows import BRIEF_SEARCH_LIMIT, SEARCH_LIMIT, SEARCH_TIMEOUT_S, StallCheck, StallReport
+from receiver.observe.stalls.internal import CancelledChord, find_cancelled_chords, find_failing_internal_tasks
+from receiver.observe.stalls.report import (
+    cancelled_chord_problem,
+    internal_task_note,
+    internal_task_problem,
+    stall_problems,
+)
 from receiver.quarantine.rows import Quarantine
 from receiver.records.beat.lease import Lease
 from receiver.records.fence import is_paused
@@ -41,23 +46,23 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
     from receiver.observe.backlog import Backlog
-    from receiver.observe.stalls.internal import Failing
+    from receiver.observe.stalls.internal import FailingInternalTask
 
-ANSWER_S: Final = 5.0
-COMPARE_S: Final = 60.0
+QUERY_TIMEOUT_S: Final = 5.0
+LOSS_CHECK_TIMEOUT_S: Final = 60.0
 DAY: Final = timedelta(days=1)
-CHECKS: Final = "checks"
-DOUBT: Final = "doubt_s"
+CHECKS_KEY: Final = "checks"
+UNCONFIRMED_AGE_KEY: Final = "doubt_s"
 """Under these keys, a running receiver gives its checks, and the age of its oldest unconfirmed COMMIT."""
-SIGNS: Final = "signs"
-"""The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
-_NO_TABLE: Final = (
+SYMPTOMS_KEY: Final = "signs"
+"""The key under which `_read_database_fields` returns keyword arguments for `find_problems`. They are removed before printing."""
+_NO_TABLE_ADVICE: Final = (
     "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
     " `receiver replay --missing`"
 )
 
-_RECENT_LOST: Final = RecentSearches[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
-_RECENT_STALLS: Final = RecentSearches[Stalls](has_findings=lambda stalls: bool(stalls.stalled))
+_LOST_TASKS_CACHE: Final = EmptySearchCache[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
+_STALLS_CACHE: Final = EmptySearchCache[StallReport](has_findings=lambda stalls: bool(stalls.stalled))
 
 T = TypeVar("T")
 
@@ -70,7 +75,7 @@ class Survey(NamedTuple):
 
     fields: dict[str, Any]
     problems: list[Problem]
-    silent: list[str]
+    unanswered: list[str]
     warnings: Sequence[Problem] = ()
 
     @property
@@ -78,39 +83,39 @@ class Survey(NamedTuple):
         """Everything for which `status` exits with 1."""
         unanswered = [
             Problem(source=source, title=f"A check got no answer: {source}", advice=why)
-            for source, _, why in (one.partition(": ") for one in self.silent)
+            for source, _, why in (one.partition(": ") for one in self.unanswered)
         ]
         return [*self.problems, *unanswered, *([NO_QUARANTINE] if self.fields.get("quarantined", 0) is None else [])]
 
 
-class Signs(TypedDict):
-    """The signs of trouble in the receiver's tables. These are keyword arguments of `problems`."""
+class Symptoms(TypedDict):
+    """The signs of trouble in the receiver's tables. These are keyword arguments of `find_problems`."""
 
-    mistakes: list[Recorded]
+    mistakes: list[RecordedMistake]
     paused: bool
     outbox: Summary | None
     flows: FlowOverview | None
     beat: Lease | None
 
 
-async def read_signs(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Signs:
+async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Symptoms:
     """Read the signs. Raises NotCommitted. Safe to cancel."""
-    return Signs(
-        mistakes=await recorded(lanes, settings),
+    return Symptoms(
+        mistakes=await read_mistakes(lanes, settings),
         paused=bool(await is_paused(lanes, settings.scope)),
         outbox=await Outbox(lanes, settings.credentials.queue_id, budget_s=budget_s).summary(),
         flows=await FlowReader(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
-        beat=await BeatRows(lanes, settings.scope, budget_s=budget_s).lease(),
+        beat=await BeatStore(lanes, settings.scope, budget_s=budget_s).lease(),
     )
 
 
-async def survey(
+async def run_survey(
     settings: ConsumeSettings,
     client: OrbitClient,
     lanes: LanePool,
     instance: dict[str, Any] | str,
     *,
-    compare_s: float = COMPARE_S,
+    compare_s: float = LOSS_CHECK_TIMEOUT_S,
     is_brief: bool = False,
 ) -> Survey:
     """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
@@ -119,29 +124,31 @@ async def survey(
     asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or stalled flows.
     """
     database, backlog = await asyncio.gather(
-        answered(_database(lanes, client, settings, is_brief=is_brief)),
-        answered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
+        result_or_reason(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
+        result_or_reason(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
     loss: dict[str, Any] | str = {}
     coverage: dict[str, Any] = {}
     lost: RecentLostTasks | str = RecentLostTasks()
     if not isinstance(database, str) and not isinstance(backlog, str):
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        loss = await answered(_missing(check, coverage, compare_s))
-        if database[SIGNS]["outbox"] is not None:
-            rows = Outbox(lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+        loss = await result_or_reason(_check_missing_events(check, coverage, compare_s))
+        if database[SYMPTOMS_KEY]["outbox"] is not None:
+            rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
                 find_recent_lost_tasks, client, rows, check.permanent_losses.removed_until, is_brief=is_brief
             )
-            lost = await answered(_RECENT_LOST.answer(settings.subscription_id, find_lost) if is_brief else find_lost())
+            lost = await result_or_reason(
+                _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
+            )
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
-    checks = found.pop(CHECKS, {})
+    checks = found.pop(CHECKS_KEY, {})
     if isinstance(backlog, str):
         checks["orbit"] = None  # our own answer has the reason
     else:
         found |= _backlog_fields(backlog, found.get("quarantined") or 0)
-    signs = found.pop(SIGNS, {})
-    wrong = problems(
+    signs = found.pop(SYMPTOMS_KEY, {})
+    wrong = find_problems(
         checks,
         database if isinstance(database, str) else None,
         backlog,
@@ -149,68 +156,71 @@ async def survey(
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
-        doubt_s=found.pop(DOUBT, 0.0),
+        doubt_s=found.pop(UNCONFIRMED_AGE_KEY, 0.0),
         lost_tasks=None if isinstance(lost, str) else lost.tasks,
         **signs,
     )
-    silent = _unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
+    silent = _describe_unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
     if "missing_unknown" in found:
         silent.append(f"missing events: {found['missing_unknown']}")
     found |= coverage
     if (outbox := signs.get("outbox")) is not None:
         behind_s = round(outbox.behind_s, 1)
         found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
-        found |= _not_empty(outbox_changed_keys=outbox.changed.keys)
+        found |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
         if not isinstance(lost, str):
-            found |= _not_empty(
+            found |= _non_empty_fields(
                 outbox_lost_at_least=len(lost.tasks.keys),
                 outbox_not_compared_until=lost.since and format_time(lost.since),
                 outbox_lost_unknown=lost.unfinished and as_typed(lost.unfinished),
             )
     if (flows := signs.get("flows")) is not None:
         found["flows_waiting"] = flows.waiting
-        found |= _not_empty(
-            flows=[fields_of(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
-            notes=[as_typed(note) for note in failed_chords(flows)],
+        found |= _non_empty_fields(
+            flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
+            notes=[as_typed(note) for note in describe_failed_chords(flows)],
         )
     surveyed = Survey(found, wrong, silent)
     # After a restore, the repair can bring back the tasks of a flow, so nobody should be advised to give that up.
     needs_repair = signs.get("paused") or found.get("missing_at_least") or found.get("outbox_lost_at_least")
     if outbox is None or isinstance(backlog, str) or needs_repair:
         return surveyed
-    stalls = Stalls()
+    stalls = StallReport()
     if flows is not None and flows.has_tables:
-        most = SEARCHED_BRIEFLY if is_brief else SEARCHED
-        stall_check = StallCheck(client, lanes, settings.subscription_id, most=most)
-        find_stalls = partial(stall_check.run, min(compare_s, SEARCH_S))
-        stalls = await (_RECENT_STALLS.answer(settings.subscription_id, find_stalls) if is_brief else find_stalls())
-    internal = await answered(failing_internal_tasks(client, settings.subscription_id))
-    cancelled = await answered(cancelled_chords(client, lanes, settings.subscription_id))
-    return _with_stalls(surveyed, stalls, internal, cancelled)
+        most = BRIEF_SEARCH_LIMIT if is_brief else SEARCH_LIMIT
+        stall_check = StallCheck(client, lanes, settings.subscription_id, limit=most)
+        find_stalls = partial(stall_check.run, min(compare_s, SEARCH_TIMEOUT_S))
+        stalls = await (_STALLS_CACHE.answer(settings.subscription_id, find_stalls) if is_brief else find_stalls())
+    internal = await result_or_reason(find_failing_internal_tasks(client, settings.subscription_id))
+    cancelled = await result_or_reason(find_cancelled_chords(client, lanes, settings.subscription_id))
+    return _add_stalls(surveyed, stalls, internal, cancelled)
 
 
-def _with_stalls(
-    surveyed: Survey, stalls: Stalls, internal: list[Failing] | str, cancelled: list[Cancelled] | str
+def _add_stalls(
+    surveyed: Survey,
+    stalls: StallReport,
+    internal: list[FailingInternalTask] | str,
+    cancelled: list[CancelledChord] | str,
 ) -> Survey:
     found = list(stall_problems(stalls))
     wrong = [*surveyed.problems, *(problem for problem in found if problem.urgent)]
     notes = list(surveyed.fields.get("notes", ()))
     if not isinstance(internal, str):
-        notes += [as_typed(internal_note(task)) for task in internal if task.is_over]
-        wrong += [internal_problem(task) for task in internal if not task.is_over]
+        notes += [as_typed(internal_task_note(task)) for task in internal if task.is_over]
+        wrong += [internal_task_problem(task) for task in internal if not task.is_over]
     if not isinstance(cancelled, str):
-        wrong += map(cancelled_problem, cancelled)
-    stalled = [fields_of(stall.flow) for stall in stalls.stalled]
-    fields = surveyed.fields | _not_empty(flows_stalled=stalled, flows_unchecked=stalls.unchecked, notes=notes)
-    silent = surveyed.silent + _unanswered({"internal tasks": internal, "cancelled chords": cancelled})
+        wrong += map(cancelled_chord_problem, cancelled)
+    stalled = [flow_status_fields(stall.flow) for stall in stalls.stalled]
+    fields = surveyed.fields | _non_empty_fields(flows_stalled=stalled, flows_unchecked=stalls.unchecked, notes=notes)
+    silent = surveyed.unanswered + _describe_unanswered({"internal tasks": internal, "cancelled chords": cancelled})
     return Survey(fields, wrong, silent, [problem for problem in found if not problem.urgent])
 
 
-def _unanswered(answers: dict[str, object]) -> list[str]:
+def _describe_unanswered(answers: dict[str, object]) -> list[str]:
     return [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
 
 
-def _not_empty(**fields: object) -> dict[str, Any]:
+def _non_empty_fields(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
@@ -224,10 +234,10 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
     found["behind_s"] = round(backlog.behind_s, 1)
     found["failing"] = max(backlog.failing.total(), quarantined)
     found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
-    return found | _not_empty(failing_uncounted=backlog.uncounted)
+    return found | _non_empty_fields(failing_uncounted=backlog.uncounted)
 
 
-async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
+async def result_or_reason(asking: Coroutine[Any, Any, T]) -> T | str:
     """Return the answer, or why there is none."""
     try:
         return await asking
@@ -237,22 +247,22 @@ async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
         return f"no answer ({type(error).__name__})"
 
 
-async def _database(
+async def _read_database_fields(
     lane: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
 ) -> dict[str, Any] | str:
-    queries = Queries(lane, **settings.scope, budget_s=ANSWER_S)
+    queries = Queries(lane, **settings.scope, budget_s=QUERY_TIMEOUT_S)
     tables = await queries.tables()
     found: dict[str, Any] = {}
     for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
         if table not in tables.sizes:
-            return f"there is no table {table}; {_NO_TABLE}"
+            return f"there is no table {table}; {_NO_TABLE_ADVICE}"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
-    signs = found[SIGNS] = await read_signs(lane, settings, ANSWER_S)
+    signs = found[SYMPTOMS_KEY] = await read_symptoms(lane, settings, QUERY_TIMEOUT_S)
     if lease := signs["beat"]:
-        beat = BeatRows(lane, settings.scope, budget_s=ANSWER_S)
-        found |= beat_fields(lease, [] if is_brief else await beat.entries(lease))
+        beat = BeatStore(lane, settings.scope, budget_s=QUERY_TIMEOUT_S)
+        found |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
     found["quarantined"] = None
-    if not await lane.read(check_quarantine, budget_s=ANSWER_S):
+    if not await lane.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         waiting = await Quarantine(lane, **settings.scope).open_delivery_ids()
         with suppress(OrbitError):  # the question for the backlog reports it
             waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
@@ -265,11 +275,11 @@ async def _database(
         return found | {"note": str(error)}
     if oldest is not None and newest is not None:
         found |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
-        found[SIGNS]["storing"] = (tables.now - newest).total_seconds() < STORING_S
+        found[SYMPTOMS_KEY]["storing"] = (tables.now - newest).total_seconds() < RECENTLY_STORED_S
     return found
 
 
-async def _missing(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
+async def _check_missing_events(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
     """Run the loss check here, so that `status` does not depend on a running receiver.
 
     Add to `coverage` up to when Orbit has removed events, and how many lost events are among them.

@@ -14,15 +14,15 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.outcome import Applied
 
-AGES_S: Final = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 7200)
-DURATIONS_S: Final = (0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
-ATTEMPTS: Final = (0, 1, 2, 5, 10, 20, 50, 100)
+AGE_BUCKETS_S: Final = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 7200)
+DURATION_BUCKETS_S: Final = (0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
+ATTEMPT_BUCKETS: Final = (0, 1, 2, 5, 10, 20, 50, 100)
 
 PERIOD_S: Final = 15
 
-FAILURES: Final = 3
+FAILURE_THRESHOLD: Final = 3
 """If the handler fails for this many new events in a row, it is reported. Other events may still succeed."""
-QUIET_S: Final = 90.0
+FAILURE_EXPIRY_S: Final = 90.0
 """After this long without a failure, the handler no longer counts as failing, because the failed events are gone."""
 
 _log: Final = get_logger(__name__)
@@ -35,7 +35,7 @@ class Totals(NamedTuple):
     others: int
 
 
-class Periods:
+class PeriodCounter:
     """The number of events in each of the last `number` periods of `length_s` seconds.
 
     It only has the totals at the beginning of each period with an event, so counting an event costs almost nothing. All
@@ -47,7 +47,7 @@ class Periods:
         self._number = number
         self._begun: deque[tuple[int, Totals]] = deque(maxlen=number)
 
-    def begin(self, now: float, totals: Totals) -> None:
+    def start_period(self, now: float, totals: Totals) -> None:
         """Record the totals before the first event of a period. Other calls do nothing."""
         period = int(now // self.length_s)
         if not self._begun or self._begun[-1][0] != period:
@@ -67,26 +67,26 @@ class Tally:
     """Counts events by outcome.
 
     `ages` are seconds from the change of a task to the COMMIT of its event, by the clocks of the platform's database
-    and of this machine. `durations` are seconds from the start of a handler to the COMMIT. `last_applied` is when an
-    event last updated a view: a time of `time.time()`, or 0. `last_stored` is when an event was last stored, and
+    and of this machine. `durations` are seconds from the start of a handler to the COMMIT. `last_applied_at` is when an
+    event last updated a view: a time of `time.time()`, or 0. `last_stored_at` is when an event was last stored, and
     `last_age_s` its age. `last_attempts` counts events that were not stored although it was their last attempt, and
     `attempts_left` has how many each event had left that was not stored.
 
-    `quarter` and `day` count the events of the last 15 minutes and 24 hours.
+    `last_15_minutes` and `last_24_hours` count the events of the last 15 minutes and 24 hours.
     """
 
     def __init__(self) -> None:
         self.outcomes: Counter[Outcome] = Counter()
-        self.quarter = Periods(PERIOD_S, 60)
-        self.day = Periods(60 * PERIOD_S, 96)
+        self.last_15_minutes = PeriodCounter(PERIOD_S, 60)
+        self.last_24_hours = PeriodCounter(60 * PERIOD_S, 96)
         self._period_until = 0.0
-        self.ages = Distribution(AGES_S)
-        self.durations = Distribution(DURATIONS_S)
-        self.last_applied = 0.0
-        self.last_stored = 0.0
+        self.ages = Distribution(AGE_BUCKETS_S)
+        self.durations = Distribution(DURATION_BUCKETS_S)
+        self.last_applied_at = 0.0
+        self.last_stored_at = 0.0
         self.last_age_s = 0.0
         self.last_attempts = 0
-        self.attempts_left = Distribution(ATTEMPTS)
+        self.attempts_left = Distribution(ATTEMPT_BUCKETS)
         self._failures_in_a_row = 0
         self._last_failure = "", 0.0
 
@@ -94,8 +94,8 @@ class Tally:
         """Count events."""
         now = time.monotonic()
         if now >= self._period_until:
-            for periods in (self.quarter, self.day):
-                periods.begin(now, self.totals)
+            for periods in (self.last_15_minutes, self.last_24_hours):
+                periods.start_period(now, self.totals)
             self._period_until = (now // PERIOD_S + 1) * PERIOD_S
         self.outcomes[outcome] += events
 
@@ -106,41 +106,46 @@ class Tally:
         return Totals(stored, self.outcomes.total() - stored)
 
     @property
-    def lately(self) -> Totals:
+    def recent_totals(self) -> Totals:
         """The number of events of the last 15 minutes."""
-        periods = self.quarter.counts(time.monotonic(), self.totals)
+        periods = self.last_15_minutes.counts(time.monotonic(), self.totals)
         return Totals(sum(one.stored for one in periods), sum(one.others for one in periods))
 
     @property
     def handler_failure(self) -> str | None:
-        """The handler's last exception and line, while it is reported for FAILURES new events in a row."""
+        """The handler's last exception and line, while it is reported for FAILURE_THRESHOLD new events in a row."""
         cause, at = self._last_failure
-        return cause if self._failures_in_a_row >= FAILURES and time.monotonic() - at < QUIET_S else None
+        return (
+            cause if self._failures_in_a_row >= FAILURE_THRESHOLD and time.monotonic() - at < FAILURE_EXPIRY_S else None
+        )
 
-    def handler_failed(self, cause: str, *, new: bool) -> None:
+    def record_handler_failure(self, cause: str, *, new: bool) -> None:
         """Record a failure of the handler.
 
-        Only a `new` failure counts towards FAILURES, because an event that has failed before says nothing about the
+        Only a `new` failure counts towards FAILURE_THRESHOLD, because an event that has failed before says nothing about the
         others.
         """
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
-        if new and self._failures_in_a_row == FAILURES:
+        if new and self._failures_in_a_row == FAILURE_THRESHOLD:
             # The message says more than is known, but users' alerts match it.
             _log.error(
-                "handler fails for every event", reason=cause, new_events_in_a_row=FAILURES, todo=FIX_HANDLER_ADVICE
+                "handler fails for every event",
+                reason=cause,
+                new_events_in_a_row=FAILURE_THRESHOLD,
+                todo=FIX_HANDLER_ADVICE,
             )
 
-    def stored(self, event: Event, applied: Applied, begun: float) -> None:
+    def record_stored(self, event: Event, applied: Applied, begun: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""
         self.durations.add(time.monotonic() - begun)
         if not applied.duplicate:
             now = time.time()
-            self.last_stored = now
+            self.last_stored_at = now
             self.last_age_s = now - event.occurred_at.timestamp()
             self.ages.add(self.last_age_s)
             if applied.applied:
-                self.last_applied = now
-                if self._failures_in_a_row >= FAILURES:
+                self.last_applied_at = now
+                if self._failures_in_a_row >= FAILURE_THRESHOLD:
                     _log.info("handler works again")
                 self._failures_in_a_row = 0

@@ -14,7 +14,7 @@ from django.utils.log import log_response
 from django.utils.timezone import get_current_timezone
 
 from orbit.runtime.monitor import Page
-from receiver.dashboard.visit import Visit
+from receiver.dashboard.request import PageRequest
 from receiver.django.config import project_variables
 from receiver.django.dashboard.apps import missing
 from receiver.django.dashboard.models import Tasks
@@ -29,18 +29,18 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
         return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=lacking)
     from receiver.dashboard import frame, hosted  # they need the extra
 
-    visit = Visit(
+    visit = PageRequest(
         path=page,
         fields=request.GET.dict() | request.POST.dict(),
         is_post=request.method == "POST",
         user=str(request.user.get_username()),
         may_change=may_change,
-        refusal=_REFUSAL,
+        read_only_reason=_REFUSAL,
         csrf=("csrfmiddlewaretoken", get_token(request)),
         zone=get_current_timezone(),
     )
-    found = hosted.answer(visit, project_variables)
-    _record(request.user, visit.record)
+    found = hosted.respond(visit, project_variables)
+    _record(request.user, visit.change_log)
     if isinstance(found, str):
         return _framed(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=[found])
     if isinstance(found, Page):

@@ -29,10 +29,25 @@ from orbit.runtime.monitor import Page, plain
 from orbit.sdk.task_ids import history_of
 from orbit.terminal.shell import option
 from receiver.app.definition import App
-from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by, with_progress
-from receiver.observe.flows import failed_chords, progress_of
-from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
-from receiver.observe.problems import STORING_S, problems
+from receiver.observe.find import (
+    EventSummary,
+    FailedResult,
+    add_flow_progress,
+    find_events_by_key,
+    find_failed_results,
+    summarize_event,
+)
+from receiver.observe.flow_problems import describe_failed_chords, describe_progress
+from receiver.observe.page.data import (
+    MAX_REFUSED_SHOWN,
+    ORBIT_EVERY_S,
+    PERIOD,
+    SEARCH_TIMEOUT_S,
+    DayCounts,
+    PageData,
+    result_or_reason,
+)
+from receiver.observe.problems import RECENTLY_STORED_S, find_problems
 from receiver.records.body import body_of
 from receiver.records.event_sql import INDEX
 from receiver.records.queries import TooLarge
@@ -46,43 +61,43 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryHistory
     from orbit.runtime.monitor import Address, Request
     from orbit.sdk import OrbitClient
+    from receiver.observe.embedded_node import EmbeddedNodeClient
     from receiver.observe.monitor import Monitor
-    from receiver.observe.node import NodeReader
-    from receiver.observe.tally import Periods, Tally
+    from receiver.observe.tally import PeriodCounter, Tally
     from receiver.records.queries import StoredEvent
     from receiver.settings import ConsumeSettings
 
-PAGE: Final = 50
-HISTORY_S: Final = 1.0
+PAGE_SIZE: Final = 50
+HISTORY_TIMEOUT_S: Final = 1.0
 """Every search first asks Orbit, and must still have time for the receiver's tables if Orbit is silent."""
 
 T = TypeVar("T")
 
 
-class Row(NamedTuple):
+class EventRow(NamedTuple):
     """An event in a list."""
 
     stored: StoredEvent
-    told: Told
+    told: EventSummary
 
 
 @asynccontextmanager
-async def page(
+async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    facts = Facts(settings, client, monitor)
+    facts = PageData(settings, client, monitor)
     try:
-        async with Pages(facts, client).site().served(access) as bound:
+        async with ReceiverPages(facts, client).site().served(access) as bound:
             yield bound
     finally:
         await facts.close()
 
 
-class Pages:
+class ReceiverPages:
     """Fills the templates."""
 
-    def __init__(self, facts: Facts, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
+    def __init__(self, facts: PageData, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
         self._behind_dashboard = behind_dashboard
         self._client = client
         self._facts = facts
@@ -102,10 +117,10 @@ class Pages:
             "/find": partial(self._search, self.find),
         }
         if self._node is not None:
-            views["/tasks"] = _to_tasks
+            views["/tasks"] = _redirect_to_tasks
             views |= {f"/tasks/{path}": partial(self._of_node, self._node, path) for path in ("", "find")}
             if self._behind_dashboard:
-                views |= {"/tasks/orbit": views["/tasks/"], "/tasks/": _to_top}
+                views |= {"/tasks/orbit": views["/tasks/"], "/tasks/": _redirect_to_top}
         return Site(
             "receiver.observe.page",
             {**views, **(dashboard or {})},
@@ -114,7 +129,7 @@ class Pages:
             behind_dashboard=self._behind_dashboard,
         )
 
-    async def _of_node(self, node: NodeReader, path: str, request: Request) -> Content | Page:
+    async def _of_node(self, node: EmbeddedNodeClient, path: str, request: Request) -> Content | Page:
         found = await node.page(path, self._for_node(request.query))
         return found or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
 
@@ -141,16 +156,18 @@ class Pages:
         known = None if isinstance(stored, str) else stored
         refused = [] if known is None else known.refused or []
         signs: Mapping[str, Any] = {} if known is None else known.signs
-        wrong = problems(
+        wrong = find_problems(
             checks,
             stored if isinstance(stored, str) else None,
             backlog,
             facts.settings.subscription_id,
-            quarantined=len(refused) if len(refused) < REFUSED else await facts.monitor.quarantined() or REFUSED,
+            quarantined=len(refused)
+            if len(refused) < MAX_REFUSED_SHOWN
+            else await facts.monitor.quarantined() or MAX_REFUSED_SHOWN,
             missing=facts.monitor.loss.missing,
             gone=facts.monitor.loss.lost_for_good,
             doubt_s=facts.monitor.health.oldest_doubt_s,
-            storing=time.time() - tally.last_stored < STORING_S,
+            storing=time.time() - tally.last_stored_at < RECENTLY_STORED_S,
             **signs,
         )
         return self._content(
@@ -164,17 +181,19 @@ class Pages:
             backlog=None if isinstance(backlog, str) else backlog,
             stored=known,
             reviews=reviews,
-            failed_chords=failed_chords(flows) if (flows := signs.get("flows")) else [],
+            failed_chords=describe_failed_chords(flows) if (flows := signs.get("flows")) else [],
             waiting=waiting,
             counted=COUNTED,
             charts=[
-                _of_process("Last 15 minutes", tally, tally.quarter, begin="15 min ago", unit="15 s"),
-                _of_inbox(known.day)
+                _process_chart("Last 15 minutes", tally, tally.last_15_minutes, begin="15 min ago", unit="15 s"),
+                _inbox_chart(known.day)
                 if known is not None and known.day is not None
-                else _of_process("Last 24 hours, since the start", tally, tally.day, begin="24 h ago", unit="15 min"),
+                else _process_chart(
+                    "Last 24 hours, since the start", tally, tally.last_24_hours, begin="24 h ago", unit="15 min"
+                ),
             ],
             refused=refused,
-            events=None if known is None or known.events is None else [_row(one) for one in known.events],
+            events=None if known is None or known.events is None else [_event_row(one) for one in known.events],
             index=INDEX,
             ids={
                 "Receiver": facts.settings.consumer_name,
@@ -186,9 +205,9 @@ class Pages:
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
         at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
-        found = await self._facts.queries.older(at, parse_id(request.query.get("id"), "id"), PAGE + 1)
-        rows = [_row(one) for one in found[:PAGE]]
-        return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
+        found = await self._facts.queries.older(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
+        rows = [_event_row(one) for one in found[:PAGE_SIZE]]
+        return self._content("events.html", events=rows, more=len(found) > PAGE_SIZE, before=moment(at))
 
     async def find(self, request: Request) -> Content | Page:
         """Show the task and the event with an id or a key. With `text`, also the result and the stored text.
@@ -209,19 +228,19 @@ class Pages:
     ) -> Content | Page:
         queries = self._facts.queries
         wanted = as_id or key
-        async with asyncio.timeout(FIND_S):
+        async with asyncio.timeout(SEARCH_TIMEOUT_S):
             view, event = await queries.view(wanted), await queries.event(wanted)
             refused = await self._facts.quarantine.search(as_id, key)
             last = [] if view is None else await queries.events([view.last_event_id])
-            unsent = await with_progress(self._facts.flows, await self._facts.outbox.keyed(key), members=True)
+            unsent = await add_flow_progress(self._facts.flows, await self._facts.outbox.keyed(key), members=True)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
             flow = None if view or event or keyed or unsent else await self._facts.flows.find(key)
-        about = told_by(last[0]) if last else Told()
+        about = summarize_event(last[0]) if last else EventSummary()
         none: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
-            _known(none) if refused or event else self._failed(as_id, key),
-            _known(None) if view or event or keyed else self._has_task(key),
-            self._history(about.labels["id"]) if history is None and about.labels.get("id") else _known(history),
+            _resolved(none) if refused or event else self._failed(as_id, key),
+            _resolved(None) if view or event or keyed else self._has_task(key),
+            self._history(about.labels["id"]) if history is None and about.labels.get("id") else _resolved(history),
         )
         runs = [] if history is None or isinstance(history, str) else history.tasks
         if keyed:
@@ -237,40 +256,48 @@ class Pages:
             history=history,
             runs=runs,
             arguments=as_id or option("--key", key),
-            event=None if event is None else _row(event),
+            event=None if event is None else _event_row(event),
             body=None if event is None else body_of(event.event, event.sha256),
             text="text" in request.query,
             refused=refused,
             failed=failed,
             outbox=unsent,
-            flow=flow and progress_of(flow),
+            flow=flow and describe_progress(flow),
             has_task=has_task,
         )
 
     async def _history(self, celery_id: str) -> CeleryHistory | str | None:
-        return await answer_of(history_of(self._client, celery_id), HISTORY_S)
+        return await result_or_reason(history_of(self._client, celery_id), HISTORY_TIMEOUT_S)
 
     async def _failed(self, task_id: str | None, key: str) -> list[FailedResult] | str:
         subscription_id = self._facts.settings.subscription_id
-        return await answer_of(failed_in_orbit(self._client, subscription_id, task_id, key), FIND_S - HISTORY_S)
+        return await result_or_reason(
+            find_failed_results(self._client, subscription_id, task_id, key), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S
+        )
 
     async def _has_task(self, key: str) -> bool | None:
         """Return whether the embedded Orbit has a page for an id or a key, or None if that is not known."""
         if self._node is None:
             return None
-        page = await self._node.page("find", self._for_node({"id": key}), FIND_S - HISTORY_S)
+        page = await self._node.page("find", self._for_node({"id": key}), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S)
         return None if page is None else page.status is HTTPStatus.OK
 
-    async def _keyed(self, key: str, *, optional: bool) -> list[Row]:
+    async def _keyed(self, key: str, *, optional: bool) -> list[EventRow]:
         try:
-            return [_row(one) for one in reversed(await by_key(self._facts.queries, self._client, key))]
+            return [
+                _event_row(one) for one in reversed(await find_events_by_key(self._facts.queries, self._client, key))
+            ]
         except TooLarge:
             if optional:  # it can be an id, or the quarantine knows it
                 return []
             raise
 
     def _content(self, template: str, status: HTTPStatus = HTTPStatus.OK, **values: Any) -> Content:
-        common = {"name": self._facts.settings.consumer_name, "position": position, "task_names": self._task_names}
+        common = {
+            "name": self._facts.settings.consumer_name,
+            "position": position_query,
+            "task_names": self._task_names,
+        }
         return Content(template, common | values, status)
 
     @property
@@ -282,20 +309,20 @@ class Pages:
         return {name_of(name): name for name in list(app.celery.tasks)}
 
 
-def position(event: StoredEvent) -> str:
+def position_query(event: StoredEvent) -> str:
     """Return the place of an event in the list, for the link to older ones."""
     return f"at={format_time(event.accepted_at)}&id={event.event_id}"
 
 
-async def _known(answer: T) -> T:
+async def _resolved(answer: T) -> T:
     return answer
 
 
-async def _to_tasks(_: Request) -> Page:
+async def _redirect_to_tasks(_: Request) -> Page:
     return _see_other("tasks/")
 
 
-async def _to_top(_: Request) -> Page:
+async def _redirect_to_top(_: Request) -> Page:
     return _see_other("../")
 
 
@@ -304,11 +331,11 @@ def _see_other(location: str) -> Page:
     return plain(HTTPStatus.SEE_OTHER, {"Location": location})
 
 
-def _row(stored: StoredEvent) -> Row:
-    return Row(stored, told_by(stored))
+def _event_row(stored: StoredEvent) -> EventRow:
+    return EventRow(stored, summarize_event(stored))
 
 
-def _of_process(title: str, tally: Tally, periods: Periods, *, begin: str, unit: str) -> Chart:
+def _process_chart(title: str, tally: Tally, periods: PeriodCounter, *, begin: str, unit: str) -> Chart:
     """Draw what this process has counted. The last period has only begun."""
     counts = periods.counts(time.monotonic(), tally.totals)
     now = datetime.now(UTC)
@@ -320,7 +347,7 @@ def _of_process(title: str, tally: Tally, periods: Periods, *, begin: str, unit:
     return chart(title, bars, begin=begin, unit=unit)
 
 
-def _of_inbox(day: Day) -> Chart:
+def _inbox_chart(day: DayCounts) -> Chart:
     """Draw what all receivers with this name have stored."""
     bars = [Bar(count or 0, 0, f"{day.begin + place * PERIOD:%H:%M}") for place, count in enumerate(day.counts)]
     title = "Last 24 hours, all receivers" + (" (still counting)" if None in day.counts else "")

@@ -20,7 +20,7 @@ from orbit.sdk.task_ids import has_orbit_form
 from receiver.explanations import explain_error
 from receiver.flows.reading import Flow, FlowReader
 from receiver.observe.stalls.internal import search_pages
-from receiver.observe.stalls.live import LiveTasks, TooMany, messages_of
+from receiver.observe.stalls.live import LiveTaskScan, TooManyTasks, read_messages
 from receiver.records.access import Rows
 from receiver.records.joins import lookups
 from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask
     from orbit.sdk import OrbitClient
 
-SEARCHED: Final = 20_000
-SEARCHED_BRIEFLY: Final = 2000
+SEARCH_LIMIT: Final = 20_000
+BRIEF_SEARCH_LIMIT: Final = 2000
 """`status` reads at most so many joins and live tasks, and a page, which renews itself, fewer."""
-SEARCH_S: Final = 20.0
+SEARCH_TIMEOUT_S: Final = 20.0
 
 _UNREADABLE: Final = (
     "the messages of some live tasks cannot be searched, for example because they are compressed, or because this"
@@ -49,7 +49,7 @@ _UNREADABLE: Final = (
 )
 
 
-class Stalled(NamedTuple):
+class StalledFlow(NamedTuple):
     """A flow that no live task leads to.
 
     `member` is Celery's id of a task that has raised Ignore, or the key of a task whose result will not come.
@@ -62,42 +62,42 @@ class Stalled(NamedTuple):
     may_be_sending: bool = False
 
 
-class Stalls(NamedTuple):
+class StallReport(NamedTuple):
     """The `stalled` flows, the oldest first, and why some others are `unchecked`. Only the first few are described."""
 
-    stalled: Sequence[Stalled] = ()
+    stalled: Sequence[StalledFlow] = ()
     unchecked: str | None = None
 
 
 class StallCheck:
     """One check of the flows of the client's queue."""
 
-    def __init__(self, client: OrbitClient, lanes: Lane | LanePool, subscription_id: str, *, most: int) -> None:
+    def __init__(self, client: OrbitClient, lanes: Lane | LanePool, subscription_id: str, *, limit: int) -> None:
         self._client = client
         self._subscription_id = subscription_id
-        self._most = most
+        self._most = limit
         self._queue_id = client.credentials.queue_id
         self._rows = Rows(lanes, {"queue_id": self._queue_id}, CALL_S)
         self._flows = FlowReader(lanes, self._queue_id)
         self._outbox = Outbox(lanes, self._queue_id)
         self._unchecked: str | None = None
 
-    async def run(self, within_s: float = SEARCH_S) -> Stalls:
+    async def run(self, within_s: float = SEARCH_TIMEOUT_S) -> StallReport:
         """Return what was found in this time. Safe to cancel."""
-        stalled: list[Stalled] = []
+        stalled: list[StalledFlow] = []
         try:
             async with asyncio.timeout(within_s):
                 sent_at = await self._open_joins()
                 stalled += await self._stalled_tasks([join for join in sent_at if not join.is_chord])
                 if chords := {join: at for join, at in sent_at.items() if join.is_chord}:
                     stalled += await self._stalled_chords(chords)
-        except TooMany:
+        except TooManyTasks:
             self._unchecked = f"more than {self._most:,} tasks are unfinished"
         except TimeoutError:
             self._unchecked = "the search for their tasks takes too long"
         except (OrbitError, DatabaseError) as error:
             self._unchecked = explain_error(error)
-        return Stalls(tuple(stalled), self._unchecked)
+        return StallReport(tuple(stalled), self._unchecked)
 
     async def _open_joins(self) -> dict[Join, datetime]:
         """A held task with `after` is a problem anyway. A held chord needs its other members to call its errback."""
@@ -114,7 +114,7 @@ class StallCheck:
                     sent_at[join] = valid_time(created_at)
         return sent_at
 
-    async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[Stalled]:
+    async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[StalledFlow]:
         if not waiting:
             return []
         names = await self._outbox.names() or [""]
@@ -127,7 +127,7 @@ class StallCheck:
                 awaited = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
                 members |= {join_id: key for join_id, key, task_id in awaited if task_id in dead}
         flows = await self._unchanged([join for join in waiting if join.id in members])
-        return [Stalled(flow, members[flow.join.id]) for flow in flows]
+        return [StalledFlow(flow, members[flow.join.id]) for flow in flows]
 
     async def _without_result(self, task_ids: set[str]) -> set[str]:
         """Return the tasks for which Orbit will deliver no further result."""
@@ -137,13 +137,13 @@ class StallCheck:
         found = await search_tasks(self._client, search)
         return task_ids - {run.task.task_id for run in found.tasks if _is_live(run)}
 
-    async def _stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[Stalled]:
+    async def _stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[StalledFlow]:
         left = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
-        live = LiveTasks(self._client, self._subscription_id, self._rows, self._most)
+        live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._most)
         async with aclosing(live.keys(lambda: min(sent_at[join] for join in left.values()))) as pages:
             async for keys in pages:
-                async for _, message in messages_of(self._rows, keys):
+                async for _, message in read_messages(self._rows, keys):
                     has_messages = True
                     has_unreadable |= not message.is_whole
                     for chord in message.mentioned_groups(left):
@@ -162,7 +162,7 @@ class StallCheck:
         current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MOST]]))
         return await self._flows.describe_first([Flow(join) for join in suspects if join in current], NAMED)
 
-    async def _explained(self, chords: Sequence[Flow]) -> list[Stalled]:
+    async def _explained(self, chords: Sequence[Flow]) -> list[StalledFlow]:
         ignored = await self._ignored_members([flow.join for flow in chords[:NAMED]])
         stalled = []
         for flow in chords[:NAMED]:
@@ -171,8 +171,8 @@ class StallCheck:
             is_certain = join.size is not None and (
                 member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )
-            stalled.append(Stalled(flow, member, may_be_sending=not is_certain))
-        return [*stalled, *(Stalled(flow, may_be_sending=True) for flow in chords[NAMED:])]
+            stalled.append(StalledFlow(flow, member, may_be_sending=not is_certain))
+        return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[NAMED:])]
 
     async def _ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
         """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""
@@ -181,7 +181,7 @@ class StallCheck:
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
         async for runs in search_pages(self._client, search, self._most):
             ids = {run.task.key: run.task.labels[ID_LABEL] for run in runs if run.task.key and _is_ignored(run)}
-            leads = {key: message.mentioned_groups(left) async for key, message in messages_of(self._rows, list(ids))}
+            leads = {key: message.mentioned_groups(left) async for key, message in read_messages(self._rows, list(ids))}
             for key, member in ids.items():
                 for chord in leads.get(key, set()) & left.keys():
                     join, member_id = left[chord], stored_id(member)

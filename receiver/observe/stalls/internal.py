@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 
-class Failing(NamedTuple):
+class FailingInternalTask(NamedTuple):
     """An internal task, and the cause of its last failure."""
 
     run: FoundTask
@@ -46,41 +46,45 @@ class Failing(NamedTuple):
         return self.run.task.state in OVER
 
 
-class Cancelled(NamedTuple):
+class CancelledChord(NamedTuple):
     """A chord, and its cancelled task."""
 
     join: Join
     run: FoundTask
 
 
-async def failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[Failing]:
+async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[FailingInternalTask]:
     """Return the newest that keep failing, and that have failed for good. Raises OrbitError. Safe to cancel."""
-    unfinished = await internal_tasks(client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING])
+    unfinished = await list_internal_tasks(
+        client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING]
+    )
     repeated = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
     for run in sorted(repeated, key=lambda run: -run.task.attempt_count)[:NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
-            failing.append(Failing(run, cause))
-    ended = await internal_tasks(client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=NAMED)
-    return [*failing, *(Failing(run, run.task.cause or "unknown") for run in ended)]
+            failing.append(FailingInternalTask(run, cause))
+    ended = await list_internal_tasks(client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=NAMED)
+    return [*failing, *(FailingInternalTask(run, run.task.cause or "unknown") for run in ended)]
 
 
-async def cancelled_chords(client: OrbitClient, lanes: Lane | LanePool, subscription_id: str) -> list[Cancelled]:
+async def find_cancelled_chords(
+    client: OrbitClient, lanes: Lane | LanePool, subscription_id: str
+) -> list[CancelledChord]:
     """Return the chords that nobody has retried or dismissed. Raises OrbitError and NotCommitted. Safe to cancel."""
-    found = await internal_tasks(client, subscription_id, [TaskState.CANCELLED])
+    found = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in found if run.task.key}
     rows = Rows(lanes, {}, CALL_S)
     chords = [row for row in await blocked.announced(rows, list(runs)) if row.is_chord]
     ids, large = [chord_join_id(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
     return [
-        Cancelled(join, runs[join.key])
+        CancelledChord(join, runs[join.key])
         for join in await lookups.fetch_by_ids_or_keys(rows, ids, large, JoinState.RELEASED)
         if join.state == JoinState.RELEASED and join.key and join.key in runs
     ]
 
 
-async def internal_tasks(
+async def list_internal_tasks(
     client: OrbitClient, subscription_id: str, states: list[TaskState], *, most: int = MOST
 ) -> list[FoundTask]:
     """Return the newest in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""

@@ -19,7 +19,7 @@ from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.sdk import InvalidConfiguration
 from receiver.encryption.messages import decrypt_message
-from receiver.observe.find import Told
+from receiver.observe.find import EventSummary
 from receiver.records.access import LONG_AGO
 from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
 from receiver.records.outbox.pruning import sizes
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.records.access import Rows
 
-_PAGE: Final = 100
+_PAGE_SIZE: Final = 100
 
 
-class TooMany(Exception):
+class TooManyTasks(Exception):
     """There are more live tasks than one search may read."""
 
 
-class LiveTasks:
+class LiveTaskScan:
     """One search among at most `most` tasks. `rows` has the queue's id as its scope."""
 
     def __init__(self, client: OrbitClient, subscription_id: str, rows: Rows, most: int) -> None:
@@ -77,7 +77,7 @@ class LiveTasks:
         unseen = set(names) - self._seen
         self._seen |= unseen
         if len(self._seen) > self._most:
-            raise TooMany
+            raise TooManyTasks
         return unseen
 
     async def _in_orbit(self, earliest: Callable[[], datetime] | None) -> AsyncIterator[list[str]]:
@@ -85,7 +85,7 @@ class LiveTasks:
             after = None
             while True:
                 since = None if earliest is None else earliest().replace(tzinfo=UTC)
-                page = await self._client.list_tasks(state, after=after, limit=_PAGE, since=since)
+                page = await self._client.list_tasks(state, after=after, limit=_PAGE_SIZE, since=since)
                 unseen = self._unseen(task.key or task.task_id for task in page.tasks)
                 keys = {task.key for task in page.tasks if task.key and task.payload_version == PAYLOAD_VERSION}
                 yield sorted(keys & unseen)
@@ -96,35 +96,37 @@ class LiveTasks:
         for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.EXPIRED):
             after = None
             while True:
-                page = await self._client.list_deliveries(self._subscription_id, state=state, after=after, limit=_PAGE)
+                page = await self._client.list_deliveries(
+                    self._subscription_id, state=state, after=after, limit=_PAGE_SIZE
+                )
                 event_ids = sorted(self._unseen(delivery.event_id for delivery in page.deliveries))
                 while event_ids:
                     texts = (await self._client.read_events(self._subscription_id, event_ids)).texts
                     del event_ids[: len(texts)]
-                    events = [msgspec.json.decode(text, type=Told) for text in texts if text]
+                    events = [msgspec.json.decode(text, type=EventSummary) for text in texts if text]
                     yield [event.key for event in events if event.key and ID_LABEL in event.labels]
                 if not (after := page.next or None):
                     break
 
     async def _in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
         rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._most + 1)
-        for start in range(0, len(rows), _PAGE):
-            yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE]))
+        for start in range(0, len(rows), _PAGE_SIZE):
+            yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE_SIZE]))
 
 
-async def messages_of(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
+async def read_messages(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
     """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
     missing = set(keys)
     for batch in split_into_batches((await sizes(rows, keys)).items()):
         for key, _, request in await rows.fetch(REQUESTS, keys=batch):
             missing.discard(key)
-            if (message := await read_message(rows, request, _decoded)) is not None:
+            if (message := await read_message(rows, request, _decode_message)) is not None:
                 yield key, message
     for key in missing:  # a separate Orbit keeps its tasks when a restore removes their rows
         yield key, MessageText(b"", is_whole=False, sent_at=LONG_AGO)
 
 
-def _decoded(stored: Mapping[str, Any]) -> MessageText:
+def _decode_message(stored: Mapping[str, Any]) -> MessageText:
     try:
         text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
     except InvalidConfiguration:  # a web process need not have the keys

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
-from receiver.observe.flows import members_done, shell_arguments
-from receiver.observe.tasks.causes import meaning_of
+from receiver.observe.flow_problems import describe_completed_members, shell_arguments
+from receiver.observe.tasks.causes import explain_cause
 from receiver.records.joins.states import CHORD_PREFIX
 from receiver.records.outbox.rows import NAMED
 
@@ -19,16 +19,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.protocol.http.search import FoundTask
-    from receiver.observe.stalls.flows import Stalled, Stalls
-    from receiver.observe.stalls.internal import Cancelled, Failing
+    from receiver.observe.stalls.flows import StalledFlow, StallReport
+    from receiver.observe.stalls.internal import CancelledChord, FailingInternalTask
 
-_SECTION: Final = "Stalled flows"
+_MANUAL_SECTION: Final = "Stalled flows"
 
 
-def stall_problems(stalls: Stalls) -> Iterator[Problem]:
+def stall_problems(stalls: StallReport) -> Iterator[Problem]:
     """Yield a problem or a warning for each stalled flow, and a warning if some were not checked."""
     for stalled in stalls.stalled[:NAMED]:
-        yield _chord(stalled) if stalled.flow.chord else _task(stalled)
+        yield _stalled_chord_problem(stalled) if stalled.flow.chord else _stalled_task_problem(stalled)
     if more := len(stalls.stalled[NAMED:]):
         yield Problem(
             source="outbox",
@@ -41,11 +41,11 @@ def stall_problems(stalls: Stalls) -> Iterator[Problem]:
             source="outbox",
             title="Some flows could not be checked",
             advice=f"It is not known whether a live task leads to each of them: {stalls.unchecked}.",
-            section=_SECTION,
+            section=_MANUAL_SECTION,
         )
 
 
-def _chord(stalled: Stalled) -> Problem:
+def _stalled_chord_problem(stalled: StalledFlow) -> Problem:
     flow = stalled.flow
     if stalled.member:
         reason = (
@@ -63,16 +63,16 @@ def _chord(stalled: Stalled) -> Problem:
     return Problem(
         source="outbox",
         title=f"No live task leads to the chord {flow.chord}",
-        advice=f"Its callback {flow.name} ({flow.callback_id}) waits, and {members_done(flow)}. {reason}"
+        advice=f"Its callback {flow.name} ({flow.callback_id}) waits, and {describe_completed_members(flow)}. {reason}"
         " To give the chord up, cancel its callback on the dashboard, or run:",
         command=f"receiver outbox discard {shell_arguments(flow.join.key or '')}",
-        section=_SECTION,
+        section=_MANUAL_SECTION,
         # An ignored member may be waiting for a webhook, and no row says that this will not come.
         urgent=not (stalled.member or stalled.may_be_sending),
     )
 
 
-def _task(stalled: Stalled) -> Problem:
+def _stalled_task_problem(stalled: StalledFlow) -> Problem:
     flow, key = stalled.flow, shell_arguments(stalled.flow.join.key or "")
     return Problem(
         source="outbox",
@@ -80,47 +80,47 @@ def _task(stalled: Stalled) -> Problem:
         advice=f"It waits for {stalled.member}, whose result is not stored, and will not be delivered by Orbit."
         f" `receiver outbox discard {key}` gives it up. To start it without waiting, run:",
         command=f"receiver outbox retry {key}",
-        section=_SECTION,
+        section=_MANUAL_SECTION,
         urgent=True,
     )
 
 
-def cancelled_problem(chord: Cancelled) -> Problem:
+def cancelled_chord_problem(chord: CancelledChord) -> Problem:
     """Describe a complete chord whose callback is not sent."""
     return Problem(
         source="Orbit",
         title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD_PREFIX)}",
-        advice=f"{_name_of(chord.run)} was cancelled before it could send this callback. `receiver dismiss` gives up"
+        advice=f"{_describe_internal_task(chord.run)} was cancelled before it could send this callback. `receiver dismiss` gives up"
         " all such chords. To send the callback, run:",
         command=f"orbit task retry {chord.run.task.task_id}",
-        section=_SECTION,
+        section=_MANUAL_SECTION,
         urgent=True,
     )
 
 
-def internal_problem(failing: Failing) -> Problem:
+def internal_task_problem(failing: FailingInternalTask) -> Problem:
     """Describe an internal task that is still being retried."""
-    reason = meaning_of(failing.cause) or "The worker's log has the details."
+    reason = explain_cause(failing.cause) or "The worker's log has the details."
     return Problem(
         source="Orbit",
-        title=f"{_name_of(failing.run)} keeps failing: {failing.cause}",
+        title=f"{_describe_internal_task(failing.run)} keeps failing: {failing.cause}",
         advice="It records that task's outcome, or sends it as a chord's callback, so the flow stands still."
         f" {reason} It is retried automatically. To give it up, with all that would follow from it, run:",
         command=f"orbit task cancel {failing.run.task.task_id}",
-        section=_SECTION,
+        section=_MANUAL_SECTION,
         urgent=True,
     )
 
 
-def internal_note(failing: Failing) -> str:
+def internal_task_note(failing: FailingInternalTask) -> str:
     """Describe an internal task that has failed for good. The lists and the verdict have it as any failed task."""
     return (
-        f"{_name_of(failing.run)} has failed: {failing.cause}. Its flow stands still."
+        f"{_describe_internal_task(failing.run)} has failed: {failing.cause}. Its flow stands still."
         f" Once the cause is fixed, run: orbit task retry {failing.run.task.task_id}"
     )
 
 
-def _name_of(run: FoundTask) -> str:
+def _describe_internal_task(run: FoundTask) -> str:
     task, call = run.task, run.call
     about = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
     return f"The internal task {task.handler}{about}"

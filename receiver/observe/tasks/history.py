@@ -16,10 +16,10 @@ from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
-from receiver.observe.find import told_by
-from receiver.observe.tasks.reader import ANSWER_S, REFS, RUN
-from receiver.observe.tasks.state import Place, is_replaced, without_outcome
-from receiver.observe.tasks.steps import Step, steps_of, steps_of_result
+from receiver.observe.find import summarize_event
+from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
+from receiver.observe.tasks.state import Location, is_replaced, strip_outcome_prefix
+from receiver.observe.tasks.timeline import TimelineEntry, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
 from receiver.records.access import Rows, if_migrated
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
     from orbit.protocol.http.history import AttemptRecord, AuditEntry
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.flows.reading import Flow, FlowMember
-    from receiver.observe.tasks.reader import Reader, Task
+    from receiver.observe.tasks.reader import Task, TaskReader
 
-AUDITED: Final = 10
+MAX_AUDITED_RUNS: Final = 10
 """People's decisions are read for so many of the last runs."""
-RECEIPTS_COUNTED: Final = 100_000
-_ATTEMPTS_MOST: Final = 100
+MAX_RECEIPTS_COUNTED: Final = 100_000
+_PAGE_SIZE: Final = 100
 
 
-class History(NamedTuple):
+class TaskHistory(NamedTuple):
     """What has happened to a task.
 
     `call` has the whole arguments. For a task that waits for others, `members` has the first ones that it waits for,
@@ -54,7 +54,7 @@ class History(NamedTuple):
     sent_at: datetime | None = None
     worker: str = ""
     has_earlier: bool = False
-    steps: Sequence[Step] = ()
+    steps: Sequence[TimelineEntry] = ()
     failure: CeleryFailure | None = None
     flow: Flow | None = None
     members: Sequence[tuple[FlowMember, Task | None]] = ()
@@ -62,21 +62,21 @@ class History(NamedTuple):
     has_more_receipts: bool = False
 
 
-async def find(reader: Reader, text: str) -> Task | None:
-    """Return the task that has this `ref`, id or key, by its last run. Raises what `Reader` raises."""
+async def find_task(reader: TaskReader, text: str) -> Task | None:
+    """Return the task that has this `ref`, id or key, by its last run. Raises what `TaskReader` raises."""
     if is_ref(text) and (named := await reader.by_refs([text])):
-        return await _last_run(reader, named[0])
-    text = text.removeprefix(RUN) if as_orbit_id(text.removeprefix(RUN)) else text
-    for look in (_by_orbit_id, _by_celery_id, _by_key, _in_flows, _in_outbox):
+        return await _follow_to_last_run(reader, named[0])
+    text = text.removeprefix(RUN_PREFIX) if as_orbit_id(text.removeprefix(RUN_PREFIX)) else text
+    for look in (_find_by_orbit_id, _find_by_celery_id, _find_by_key, _find_in_flows, _find_in_outbox):
         if (found := await look(reader, text)) is not None:
-            return await _last_run(reader, found)
+            return await _follow_to_last_run(reader, found)
     return None
 
 
 def is_ref(text: str) -> bool:
     """Whether a text can be the `ref` of a task. No I/O."""
     kind, _, rest = text.partition(":")
-    return text.startswith(REFS) and (_is_key(rest) if kind == "key" else as_orbit_id(rest) == rest)
+    return text.startswith(REF_PREFIXES) and (_is_key(rest) if kind == "key" else as_orbit_id(rest) == rest)
 
 
 def _is_key(text: str) -> bool:
@@ -86,139 +86,148 @@ def _is_key(text: str) -> bool:
         return False
 
 
-async def _one(reader: Reader, task_id: str) -> Task | None:
+async def _read_task(reader: TaskReader, task_id: str) -> Task | None:
     return next(iter(await reader.of_runs(await reader.runs([task_id]))), None)
 
 
-async def _by_orbit_id(reader: Reader, text: str) -> Task | None:
+async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
     """The id can also be that of an event or a delivery, as in the receiver's log."""
     if (wanted := as_orbit_id(text)) is None:
         return None
-    if (found := await _one(reader, wanted)) is not None:
+    if (found := await _read_task(reader, wanted)) is not None:
         return found
     if refused := await reader.quarantine.search(wanted, None):
         return (await reader.of_refusals(refused[:1]))[0]
     view = await reader.inbox.view(wanted)
     for stored in await reader.inbox.events([wanted if view is None else view.last_event_id]):
-        told = told_by(stored)
-        return (as_orbit_id(told.task_id) and await _one(reader, told.task_id)) or reader.of_stored(told)
+        told = summarize_event(stored)
+        return (as_orbit_id(told.task_id) and await _read_task(reader, told.task_id)) or reader.of_stored(told)
     return None
 
 
-async def _by_celery_id(reader: Reader, text: str) -> Task | None:
+async def _find_by_celery_id(reader: TaskReader, text: str) -> Task | None:
     history = await history_of(reader.client, text)
-    return None if history is None else await _one(reader, history.tasks[-1].task_id)
+    return None if history is None else await _read_task(reader, history.tasks[-1].task_id)
 
 
-async def _by_key(reader: Reader, text: str) -> Task | None:
+async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
     if not _is_key(text):
         return None
     if rows := [one for one in await reader.outbox.keyed([text]) if one.entry.state != RowState.SUBMITTED]:
         return (await reader.of_unsent(rows[:1]))[0]
-    if runs := await _runs_with_key(reader, text):
-        return await _one(reader, runs[-1].task_id)
+    if runs := await _list_runs_with_key(reader, text):
+        return await _read_task(reader, runs[-1].task_id)
     refused = await reader.quarantine.search(None, text)
     return (await reader.of_refusals(refused[:1]))[0] if refused else None
 
 
-async def _in_flows(reader: Reader, text: str) -> Task | None:
+async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
     flow = await reader.flows.find(text)
-    return await _by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
+    return await _find_by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
 
 
-async def _in_outbox(reader: Reader, text: str) -> Task | None:
+async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
     for spelling in spellings_of(text):
         if (row := await reader.outbox.with_celery_id(spelling)) is not None:
             return (await reader.of_unsent([row]))[0]
     return None
 
 
-async def find_earlier_step(reader: Reader, text: str) -> Task | None:
+async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
-    rows = await Rows(reader.lanes, {}, ANSWER_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
-    found = await _by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
-    return found and await _last_run(reader, found)
+    rows = await Rows(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
+    found = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
+    return found and await _follow_to_last_run(reader, found)
 
 
-async def _last_run(reader: Reader, task: Task) -> Task:
+async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
     """Go from a run that was replaced, or from an announcement that needs nobody, to the task's last run."""
     run = task.facts.run
-    if run is None or task.status.place is not Place.ORBIT:
+    if run is None or task.status.place is not Location.ORBIT:
         return task
     if not is_replaced(run) and not task.is_machinery:
         return task
-    runs, _ = await _runs_of(reader, task)
-    last = (runs and await _one(reader, runs[-1].task_id)) or task
+    runs, _ = await _list_runs(reader, task)
+    last = (runs and await _read_task(reader, runs[-1].task_id)) or task
     if last.facts.run is not None and is_replaced(last.facts.run) and task.call is not None:
-        return await _in_outbox(reader, task.id) or last
+        return await _find_in_outbox(reader, task.id) or last
     return last
 
 
-async def _runs_with_key(reader: Reader, key: str) -> list[TaskSummary]:
-    return (await reader.client.find_tasks(key, limit=_ATTEMPTS_MOST)).tasks
+async def _list_runs_with_key(reader: TaskReader, key: str) -> list[TaskSummary]:
+    return (await reader.client.find_tasks(key, limit=_PAGE_SIZE)).tasks
 
 
-async def _runs_of(reader: Reader, task: Task) -> tuple[list[TaskSummary], CeleryHistory | None]:
+async def _list_runs(reader: TaskReader, task: Task) -> tuple[list[TaskSummary], CeleryHistory | None]:
     if task.call is not None and ID_LABEL in task.labels:
         history = await reader.client.get_celery_history(task.labels[ID_LABEL])
         return history.tasks, history
     run = task.facts.run
     if run is None:
         return [], None
-    return (await _runs_with_key(reader, run.task.key) if run.task.key else [run.task]), None
+    return (await _list_runs_with_key(reader, run.task.key) if run.task.key else [run.task]), None
 
 
-async def history_for(reader: Reader, task: Task) -> History:
-    """Read all that the page of a task shows. Raises what `Reader` raises."""
-    runs, celery = await _runs_of(reader, task)
+async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
+    """Read all that the page of a task shows. Raises what `TaskReader` raises."""
+    runs, celery = await _list_runs(reader, task)
     run = task.facts.run
-    attempts = (await reader.client.list_attempts(run.task.task_id, limit=_ATTEMPTS_MOST)).attempts if run else []
+    attempts = (await reader.client.list_attempts(run.task.task_id, limit=_PAGE_SIZE)).attempts if run else []
     # An application can use an id again, so the run need not be the last one that Orbit finds by it.
     is_last = bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
-    failure = celery.failure or None if celery is not None and is_last else _failure_in(attempts)
+    failure = celery.failure or None if celery is not None and is_last else _last_failure(attempts)
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
-        exception = without_outcome(refusal.cause).partition(" ")[0]
+        exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
-    of_result, is_body = await _steps_of_result(reader, task)
+    of_result, is_body = await _read_result_timeline(reader, task)
     # A worker only passes a body on. It runs later, and perhaps elsewhere.
     by_workers = runs[:-1] if is_body and is_last else runs
-    steps = steps_of(by_workers, attempts if is_last and not is_body else [], await _audits(reader, runs[-AUDITED:]))
-    sent_at = await _sent_at(reader, task, runs)
+    steps = orbit_timeline(
+        by_workers,
+        attempts if is_last and not is_body else [],
+        await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:]),
+    )
+    sent_at = await _read_sent_at(reader, task, runs)
     flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
     receipts = await _count_receipts(reader, task)
-    return History(
+    return TaskHistory(
         task=task,
         call=celery.call if celery is not None and is_last and run is not None else task.call,
         sent_at=sent_at,
         worker="" if is_body or run is None else run.task.worker or "",
         has_earlier=celery is not None and celery.has_earlier,
-        steps=[*([Step(sent_at, "Sent")] if sent_at else []), *sorted([*steps, *of_result], key=lambda one: one.at)],
+        steps=[
+            *([TimelineEntry(sent_at, "Sent")] if sent_at else []),
+            *sorted([*steps, *of_result], key=lambda one: one.at),
+        ],
         failure=failure,
         flow=flow,
-        members=[(one, await _member(reader, one)) for one in (*flow.held_by, *flow.pending)] if flow else (),
-        receipts=min(receipts, RECEIPTS_COUNTED),
-        has_more_receipts=receipts > RECEIPTS_COUNTED,
+        members=[(one, await _find_member_task(reader, one)) for one in (*flow.held_by, *flow.pending)] if flow else (),
+        receipts=min(receipts, MAX_RECEIPTS_COUNTED),
+        has_more_receipts=receipts > MAX_RECEIPTS_COUNTED,
     )
 
 
-async def _count_receipts(reader: Reader, task: Task) -> int:
-    """Count up to one more than RECEIPTS_COUNTED."""
+async def _count_receipts(reader: TaskReader, task: Task) -> int:
+    """Count up to one more than MAX_RECEIPTS_COUNTED."""
     facts = task.facts
     source = facts.run.task if facts.run else facts.unsent.entry if facts.unsent else facts.stored or facts.refusal
     if source is None or not (key := source.key):
         return 0
-    rows = Rows(reader.lanes, reader.settings.scope, ANSWER_S)
+    rows = Rows(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
     lineages = await histories.lineages_of(rows, [key]) if is_derived(key) else {}
-    found = await rows.fetch_if_migrated(histories.COUNT, task_key=lineages.get(key, key), most=RECEIPTS_COUNTED + 1)
+    found = await rows.fetch_if_migrated(
+        histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
+    )
     return int(found[0][0]) if found else 0
 
 
-async def _member(reader: Reader, member: FlowMember) -> Task | None:
-    return await find(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
+async def _find_member_task(reader: TaskReader, member: FlowMember) -> Task | None:
+    return await find_task(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
 
 
-async def _sent_at(reader: Reader, task: Task, runs: Sequence[TaskSummary]) -> datetime | None:
+async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSummary]) -> datetime | None:
     """Orbit only gets a task when a worker runs, so the outbox knows better, as long as it has the row."""
     if not runs:
         return task.facts.unsent and task.facts.unsent.entry.created_at.replace(tzinfo=UTC)
@@ -228,7 +237,7 @@ async def _sent_at(reader: Reader, task: Task, runs: Sequence[TaskSummary]) -> d
     )
 
 
-async def _steps_of_result(reader: Reader, task: Task) -> tuple[list[Step], bool]:
+async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[TimelineEntry], bool]:
     """Also return whether the task has an `exactly_once` body. A result that was stored at once has no step."""
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
@@ -240,7 +249,7 @@ async def _steps_of_result(reader: Reader, task: Task) -> tuple[list[Step], bool
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
     is_stored = view is not None and task.facts.refusal is None and (is_body or refusal is not None)
     stored_at = view.updated_at if view is not None and is_stored else None
-    return steps_of_result(refusal, without_outcome(refusal.cause) if refusal else "", stored_at), is_body
+    return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_body
 
 
 class _DjangoError(msgspec.Struct):
@@ -251,7 +260,7 @@ class _DjangoResult(msgspec.Struct):
     error: _DjangoError
 
 
-def _failure_in(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
+def _last_failure(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
     """Return the last exception that a worker has reported. `django.tasks` has the traceback in its own form."""
     for attempt in reversed(attempts):
         text = bytes(attempt.result).decode() if attempt.result and attempt.error_code else ""
@@ -264,7 +273,7 @@ def _failure_in(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
     return None
 
 
-async def _audits(reader: Reader, runs: Sequence[TaskSummary]) -> dict[str, list[AuditEntry]]:
+async def _read_audit_logs(reader: TaskReader, runs: Sequence[TaskSummary]) -> dict[str, list[AuditEntry]]:
     """A credential that may only look has no access to them, and retention may have just removed a run."""
     found = {}
     for run in runs:

@@ -8,7 +8,7 @@ from orbit.protocol.celery import ANNOUNCEMENTS, PAYLOAD_VERSION
 from orbit.protocol.celery_names import CARRIERS
 from orbit.protocol.encrypted import key_id_in, plain_version
 from receiver.app.queues import name_in_version, version_of
-from receiver.observe.waiting import UNKNOWN
+from receiver.observe.task_counts import UNKNOWN_QUEUE
 
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import Queue
@@ -18,7 +18,7 @@ PAUSED: Final = "Its queue is paused."
 NO_WORKER: Final = "No worker serves its queue."
 
 
-class Kind(NamedTuple):
+class TaskKind(NamedTuple):
     """What a worker asks Orbit for."""
 
     handler: str
@@ -26,7 +26,7 @@ class Kind(NamedTuple):
     payload_version: str
 
 
-class Queues:
+class QueueDirectory:
     """What Orbit has said about the queues and the workers. No I/O."""
 
     def __init__(self, listed: WorkerList, queue: Queue) -> None:
@@ -34,21 +34,21 @@ class Queues:
         self.is_all_paused = queue.paused
         self.paused = frozenset(queue.paused_names or ())
         self._names = {
-            Kind(one.handler, one.handler_version, one.payload_version): name
+            TaskKind(one.handler, one.handler_version, one.payload_version): name
             for name, kinds in listed.queue_names.items()
             for one in kinds
         }
         self.names = sorted(listed.queue_names.keys() | self.paused)
 
-    def name_of(self, kind: Kind) -> str:
+    def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
         plain = kind._replace(handler_version=plain_version(kind.handler_version))  # no worker may have had its key
-        return self._names.get(kind) or self._names.get(plain) or name_in_version(kind.handler_version) or UNKNOWN
+        return self._names.get(kind) or self._names.get(plain) or name_in_version(kind.handler_version) or UNKNOWN_QUEUE
 
-    def kinds_in(self, name: str) -> list[Kind]:
+    def kinds_in(self, name: str) -> list[TaskKind]:
         """Return the kinds of the user's tasks in a queue."""
-        if name not in self.names and name not in {"", UNKNOWN}:  # only a sender has named it
-            return [Kind(carrier, version_of(name), PAYLOAD_VERSION) for carrier in CARRIERS]
+        if name not in self.names and name not in {"", UNKNOWN_QUEUE}:  # only a sender has named it
+            return [TaskKind(carrier, version_of(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [kind for kind, own in self._names.items() if own == name and kind.handler not in ANNOUNCEMENTS]
 
     def workers_of(self, name: str) -> list[WorkerRecord]:
@@ -59,7 +59,7 @@ class Queues:
         """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
         return not self.workers_of(name) and all(one.queue_names for one in self.workers if not one.draining)
 
-    def missing_key(self, kind: Kind) -> str | None:
+    def missing_key(self, kind: TaskKind) -> str | None:
         """Return the id of the key that these tasks need, if their queue has workers, but none with that key."""
         if (key_id := key_id_in(kind.handler_version)) is None:
             return None
@@ -67,7 +67,7 @@ class Queues:
         workers = self.workers_of(name) or [one for one in self.workers if not one.draining]
         return key_id if workers and not any(key_id in one.key_ids for one in workers) else None
 
-    def obstacle_for(self, kind: Kind, name: str) -> str | None:
+    def obstacle_for(self, kind: TaskKind, name: str) -> str | None:
         """Like `obstacle_in`, for the tasks of a kind in the queue with this name."""
         if (key_id := self.missing_key(kind)) is not None:
             return f"It is encrypted, and no worker of its queue has the key {key_id}."
@@ -79,4 +79,4 @@ class Queues:
             return PAUSED
         if not self.is_unserved(name):
             return None if self.workers_of(name) else "Only a worker of an older release may serve its queue."
-        return "No worker knows a task with this name." if name == UNKNOWN and self.workers else NO_WORKER
+        return "No worker knows a task with this name." if name == UNKNOWN_QUEUE and self.workers else NO_WORKER

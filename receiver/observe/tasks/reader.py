@@ -17,9 +17,9 @@ from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.flows.reading import FlowReader
-from receiver.observe.find import Told
-from receiver.observe.tasks.queues import Kind, Queues
-from receiver.observe.tasks.state import Facts, Status, status_for
+from receiver.observe.find import EventSummary
+from receiver.observe.tasks.queues import QueueDirectory, TaskKind
+from receiver.observe.tasks.state import TaskFacts, TaskStatus, decide_status
 from receiver.quarantine.rows import Quarantine
 from receiver.records import view_sql
 from receiver.records.access import Rows
@@ -42,16 +42,16 @@ if TYPE_CHECKING:
     from receiver.records.outbox.unsent import Unsent
     from receiver.settings import ConsumeSettings
 
-ANSWER_S: Final = 3.0
+QUERY_TIMEOUT_S: Final = 3.0
 SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_TASK_HANDLER)
 """These run calls of any task, whose name is in a label."""
-RUN: Final = "run:"
-KEY: Final = "key:"
-DELIVERY: Final = "delivery:"
-REFS: Final = (RUN, KEY, DELIVERY)
+RUN_PREFIX: Final = "run:"
+KEY_PREFIX: Final = "key:"
+DELIVERY_PREFIX: Final = "delivery:"
+REF_PREFIXES: Final = (RUN_PREFIX, KEY_PREFIX, DELIVERY_PREFIX)
 """The beginnings of a task's `ref`."""
 
-_REVOCATION_REACH_S: Final = 3 * 3600
+_REVOCATION_TTL_S: Final = 3 * 3600
 """Celery's default for how long a revoked id stays revoked."""
 
 
@@ -77,8 +77,8 @@ class Task:
     queue: str
     labels: Mapping[str, str]
     call: CeleryCall | None
-    status: Status
-    facts: Facts
+    status: TaskStatus
+    facts: TaskFacts
 
     @property
     def is_machinery(self) -> bool:
@@ -88,12 +88,12 @@ class Task:
 
 
 @dataclass(frozen=True, slots=True)
-class _Sent:
+class _Submission:
     """What was submitted, from whichever place has it."""
 
     ref: str
     key: str
-    kind: Kind
+    kind: TaskKind
     labels: Mapping[str, str]
     call: CeleryCall | None
 
@@ -103,32 +103,37 @@ class _Sent:
         return make_target("id", self.labels.get(ID_LABEL, "")) if is_celery else make_target("key", self.key)
 
 
-class Reader:
+class TaskReader:
     """Reads the tasks of one receiver, for one page or command.
 
     The methods raise OrbitError and NotCommitted, and are safe to cancel.
     """
 
     def __init__(
-        self, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool, queues: Queues, now: datetime
+        self,
+        settings: ConsumeSettings,
+        client: OrbitClient,
+        lanes: Lane | LanePool,
+        queues: QueueDirectory,
+        now: datetime,
     ) -> None:
         self.settings, self.client, self.lanes, self.queues, self.now = settings, client, lanes, queues, now
         queue_id = settings.credentials.queue_id
-        self.outbox = UnsentTasks(lanes, queue_id, ANSWER_S)
-        self.flows = FlowReader(lanes, queue_id, budget_s=ANSWER_S)
+        self.outbox = UnsentTasks(lanes, queue_id, QUERY_TIMEOUT_S)
+        self.flows = FlowReader(lanes, queue_id, budget_s=QUERY_TIMEOUT_S)
         self.quarantine = Quarantine(lanes, **settings.scope)
-        self.inbox = Queries(lanes, **settings.scope, budget_s=ANSWER_S)
-        self._rows = Rows(lanes, settings.scope, ANSWER_S)
+        self.inbox = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
+        self._rows = Rows(lanes, settings.scope, QUERY_TIMEOUT_S)
 
     @classmethod
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
-        now = await Rows(lanes, {}, ANSWER_S).now()
+        now = await Rows(lanes, {}, QUERY_TIMEOUT_S).now()
         if (workers := await none_if_unsupported(client.list_workers())) is None:
             raise OrbitTooOld
         page = await client.list_queues()
         queue = next(one for one in page.queues if one.queue_id == settings.credentials.queue_id)
-        return cls(settings, client, lanes, Queues(workers, queue), now.replace(tzinfo=UTC))
+        return cls(settings, client, lanes, QueueDirectory(workers, queue), now.replace(tzinfo=UTC))
 
     async def search(self, **conditions: Any) -> FoundTasks:
         """Ask Orbit with the members of `SearchTasks`."""
@@ -140,7 +145,9 @@ class Reader:
 
     async def by_refs(self, refs: Sequence[str]) -> list[Task]:
         """Return those of the tasks that still exist. A row of the outbox can have become a run in Orbit since."""
-        ids, keys, deliveries = ([one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REFS)
+        ids, keys, deliveries = (
+            [one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REF_PREFIXES
+        )
         rows = await self.outbox.keyed(keys)
         sent = [one.entry.task_id for one in rows if one.entry.state == RowState.SUBMITTED and one.entry.task_id]
         return [
@@ -157,18 +164,18 @@ class Reader:
         refusals = {one.task_id: one for one in entries}
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
         stored_versions = {task_id: version for task_id, version, *_ in views}
-        sent = [_sent_in_orbit(one) for one in runs]
+        sent = [_submission_from_run(one) for one in runs]
         waiting = [what.target for what, one in zip(sent, runs, strict=True) if one.task.state is TaskState.WAITING]
         revocations = await find_revocations(self._rows, waiting) or []
         tasks = []
         for what, run in zip(sent, runs, strict=True):
             task_id, created_at = run.task.task_id, parse_time(run.task.created_at, "created_at")
             refusal = refusals.get(task_id)
-            facts = Facts(
+            facts = TaskFacts(
                 run=run,
                 refusal=refusal,
                 is_stored=refusal is None and stored_versions.get(task_id, 0) >= int(run.task.version),
-                is_revoked=run.task.state not in OVER and _is_covered(what, created_at, revocations),
+                is_revoked=run.task.state not in OVER and _is_revoked(what, created_at, revocations),
                 now=self.now,
             )
             tasks.append(self._task(what, facts))
@@ -178,15 +185,15 @@ class Reader:
         """Return the tasks of rows in the outbox, in the same order."""
         blocked = [one.entry.key for one in rows if one.entry.state == RowState.BLOCKED]
         flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
-        sent = [_sent_in_outbox(one) for one in rows]
+        sent = [_submission_from_outbox(one) for one in rows]
         revocations = await find_revocations(self._rows, [one.target for one in sent]) or []
         return [
             self._task(
                 what,
-                Facts(
+                TaskFacts(
                     unsent=row,
                     flow=flows.get((row.entry.key, row.entry.queue_id)),
-                    is_revoked=_is_covered(what, row.entry.created_at, revocations),
+                    is_revoked=_is_revoked(what, row.entry.created_at, revocations),
                     now=self.now,
                 ),
             )
@@ -201,83 +208,83 @@ class Reader:
         )
         tasks = []
         for entry in entries:
-            run, ref = runs.get(entry.task_id or ""), f"{DELIVERY}{entry.delivery_id}"
-            what = _sent_in_orbit(run) if run else _sent_in_event(ref, events.get(entry.delivery_id, ""))
-            tasks.append(self._task(replace(what, ref=ref), Facts(run=run, refusal=entry, now=self.now)))
+            run, ref = runs.get(entry.task_id or ""), f"{DELIVERY_PREFIX}{entry.delivery_id}"
+            what = _submission_from_run(run) if run else _submission_from_event(ref, events.get(entry.delivery_id, ""))
+            tasks.append(self._task(replace(what, ref=ref), TaskFacts(run=run, refusal=entry, now=self.now)))
         return tasks
 
-    def of_stored(self, told: Told) -> Task:
+    def of_stored(self, told: EventSummary) -> Task:
         """Return a task of which only the inbox still knows."""
-        what = _Sent(f"{RUN}{told.task_id}", told.key, Kind(told.handler, "", ""), told.labels, None)
-        return self._task(what, Facts(stored=told, now=self.now))
+        what = _Submission(f"{RUN_PREFIX}{told.task_id}", told.key, TaskKind(told.handler, "", ""), told.labels, None)
+        return self._task(what, TaskFacts(stored=told, now=self.now))
 
-    def _task(self, what: _Sent, facts: Facts) -> Task:
+    def _task(self, what: _Submission, facts: TaskFacts) -> Task:
         # An announcement stands for its task, such as the callback of a chord, and so has that task's queue.
         stands_for = what.call.name if what.call and what.kind.handler in ANNOUNCEMENTS else ""
-        queue = self.queues.name_of(Kind(name_of(stands_for), "v1", PAYLOAD_VERSION) if stands_for else what.kind)
+        queue = self.queues.name_of(TaskKind(name_of(stands_for), "v1", PAYLOAD_VERSION) if stands_for else what.kind)
         facts = replace(facts, obstacle=self.queues.obstacle_for(what.kind, queue))
         is_celery = what.call is not None or facts.stored is not None
         return Task(
             ref=what.ref,
             id=(is_celery and what.labels.get(ID_LABEL)) or what.key or what.ref.partition(":")[2],
-            name=name_in(what.kind.handler, what.labels, what.call),
-            arguments=arguments_of(what.call),
+            name=application_task_name(what.kind.handler, what.labels, what.call),
+            arguments=format_arguments(what.call),
             queue=queue,
             labels=what.labels,
             call=what.call,
-            status=status_for(facts),
+            status=decide_status(facts),
             facts=facts,
         )
 
 
-def name_in(handler: str, labels: Mapping[str, str], call: CeleryCall | None) -> str:
+def application_task_name(handler: str, labels: Mapping[str, str], call: CeleryCall | None) -> str:
     """Return the name that a task has in the application's code. No I/O."""
     if call is not None and call.name:
         return call.name
     return labels.get(TASK_LABEL, handler) if handler in SHARED_HANDLERS else handler
 
 
-def arguments_of(call: CeleryCall | None) -> str:
+def format_arguments(call: CeleryCall | None) -> str:
     """Return the arguments as Celery shows them, which respects what their sender has hidden. No I/O."""
     if call is None:
         return ""
     return " ".join(one for one in (call.argsrepr, call.kwargsrepr) if one not in {"", "()", "[]", "{}"})
 
 
-def _is_covered(what: _Sent, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]) -> bool:
+def _is_revoked(what: _Submission, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]) -> bool:
     own, sent_at = what.target, created_at.replace(tzinfo=None)
-    reach_s = _REVOCATION_REACH_S if own.kind == "id" else 0
+    reach_s = _REVOCATION_TTL_S if own.kind == "id" else 0
     return any(revocation.covers(sent_at, reach_s) for revoked, revocation in revocations if revoked == own)
 
 
-def _sent_in_orbit(run: FoundTask) -> _Sent:
+def _submission_from_run(run: FoundTask) -> _Submission:
     task = run.task
-    kind = Kind(task.handler, task.handler_version, task.payload_version)
-    return _Sent(f"{RUN}{task.task_id}", task.key or "", kind, task.labels, run.call or None)
+    kind = TaskKind(task.handler, task.handler_version, task.payload_version)
+    return _Submission(f"{RUN_PREFIX}{task.task_id}", task.key or "", kind, task.labels, run.call or None)
 
 
-def _sent_in_outbox(row: Unsent) -> _Sent:
-    kind = Kind(row.entry.handler, row.handler_version, row.payload_version)
-    return _Sent(f"{KEY}{row.entry.key}", row.entry.key, kind, row.labels, row.call)
+def _submission_from_outbox(row: Unsent) -> _Submission:
+    kind = TaskKind(row.entry.handler, row.handler_version, row.payload_version)
+    return _Submission(f"{KEY_PREFIX}{row.entry.key}", row.entry.key, kind, row.labels, row.call)
 
 
-class _HandedBack(msgspec.Struct):
+class _ResultWithPayload(msgspec.Struct):
     payload: msgspec.Raw = msgspec.Raw()
 
 
 class _Event(msgspec.Struct):
-    result: _HandedBack = msgspec.field(default_factory=_HandedBack)
+    result: _ResultWithPayload = msgspec.field(default_factory=_ResultWithPayload)
 
 
-def _sent_in_event(ref: str, text: str) -> _Sent:
+def _submission_from_event(ref: str, text: str) -> _Submission:
     """The event of an `exactly_once` task has its payload. An event has no versions, but most tasks have the first."""
     try:
-        told = msgspec.json.decode(text, type=Told)
+        told = msgspec.json.decode(text, type=EventSummary)
     except (msgspec.MsgspecError, RecursionError):
-        told = Told(handler="(unreadable)")
+        told = EventSummary(handler="(unreadable)")
     try:
         call = call_in(bytes(msgspec.json.decode(text, type=_Event).result.payload).decode())
     except (msgspec.MsgspecError, RecursionError):
         call = call_in("")
-    kind = Kind(told.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
-    return _Sent(ref, told.key, kind, told.labels, call if call.name else None)
+    kind = TaskKind(told.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
+    return _Submission(ref, told.key, kind, told.labels, call if call.name else None)

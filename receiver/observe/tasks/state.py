@@ -25,9 +25,9 @@ from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.outcome import Outcome
-from receiver.observe.flows import HELD, members_done
-from receiver.observe.tasks.causes import meaning_of
-from receiver.observe.waiting import NOT_STARTED
+from receiver.observe.flow_problems import HELD, describe_completed_members
+from receiver.observe.task_counts import NOT_STARTED_CAUSES
+from receiver.observe.tasks.causes import explain_cause
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import State as Keeping
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.flows.reading import Flow
-    from receiver.observe.find import Told
+    from receiver.observe.find import EventSummary
     from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.outbox.unsent import Unsent
 
 
-class State(StrEnum):
+class DisplayState(StrEnum):
     """The state of a task, with its retries, as its user thinks of it."""
 
     SCHEDULED = "scheduled"
@@ -62,7 +62,7 @@ class Action(StrEnum):
     CANCEL = "cancel"
 
 
-class Place(StrEnum):
+class Location(StrEnum):
     """What has decided a task's state. An action must change it there."""
 
     ORBIT = "orbit"
@@ -71,7 +71,7 @@ class Place(StrEnum):
     INBOX = "inbox"
 
 
-class Effect(StrEnum):
+class PossibleEffect(StrEnum):
     """Why a task may already have had its effect."""
 
     UNKNOWN = "Nobody knows whether the work was done."
@@ -90,7 +90,7 @@ _FINAL_CANCELLATIONS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class TaskFacts:
     """What the places know of a task's last run. At least one of the first four is given.
 
     `refusal` is its result in the quarantine, unless that is stored. `is_stored` says that the inbox has the result
@@ -100,7 +100,7 @@ class Facts:
     run: FoundTask | None = None
     unsent: Unsent | None = None
     refusal: QuarantineEntry | None = None
-    stored: Told | None = None
+    stored: EventSummary | None = None
     flow: Flow | None = None
     is_stored: bool = False
     is_revoked: bool = False
@@ -109,36 +109,36 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class TaskStatus:
     """A task's state, with a sentence that explains it.
 
     Tasks with the same `cause` are counted and repaired together. One that `is_urgent` does not end without a person.
     `at` is when it has got this state, or when a scheduled one is due.
     """
 
-    state: State
-    place: Place
+    state: DisplayState
+    place: Location
     at: datetime
     detail: str = ""
     cause: str = ""
     actions: tuple[Action, ...] = ()
-    effect: Effect | None = None
+    effect: PossibleEffect | None = None
     is_urgent: bool = False
 
 
-def status_for(facts: Facts) -> Status:
+def decide_status(facts: TaskFacts) -> TaskStatus:
     """Decide the state of a task."""
-    if (found := _of_result(facts)) is not None:
+    if (found := _unstored_result_status(facts)) is not None:
         return found
     if facts.run is not None:
-        return _in_orbit(facts.run, facts)
+        return _orbit_status(facts.run, facts)
     if facts.unsent is not None:
-        return _in_outbox(facts.unsent, facts)
+        return _outbox_status(facts.unsent, facts)
     assert facts.stored is not None
-    return _in_inbox(facts.stored, facts.now)
+    return _inbox_status(facts.stored, facts.now)
 
 
-def _of_result(facts: Facts) -> Status | None:
+def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     """A task has not ended for its application until its result is stored."""
     run, refusal = facts.run, facts.refusal
     delivery = run.delivery or None if run else None
@@ -147,50 +147,58 @@ def _of_result(facts: Facts) -> Status | None:
     at = refusal.first_seen_at.replace(tzinfo=UTC) if refusal else facts.now
     if run is not None:
         at = _time(run.task.updated_at)
-    cause = without_outcome(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
+    cause = strip_outcome_prefix(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
     is_given_up = (refusal is not None and refusal.state is Keeping.DISCARDED) or (
         delivery is not None and delivery.state is DeliveryState.DISCARDED
     )
     if is_given_up:
-        return _given_up(facts, at, cause)
+        return _discarded_result_status(facts, at, cause)
     if delivery is not None and delivery.cause == RETRYING and delivery.state is not DeliveryState.EXPIRED:
         due_at = _time(delivery.lease_until) if delivery.lease_until else facts.now
-        state = State.SCHEDULED if due_at > facts.now else State.WAITING
-        return Status(state, Place.RESULT, due_at, "It has asked for a retry.")
+        state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
+        return TaskStatus(state, Location.RESULT, due_at, "It has asked for a retry.")
     if refusal is not None or (delivery is not None and (delivery.cause or delivery.state is DeliveryState.EXPIRED)):
-        detail = f"{_what_has_failed(run)} {_next_try(refusal, delivery)}"
-        return Status(State.FAILED, Place.RESULT, at, detail, cause, (Action.RETRY, Action.CANCEL), is_urgent=True)
-    return _uncommitted(delivery, at) if run is not None and delivery is not None and run.task.uncommitted else None
+        detail = f"{_describe_what_failed(run)} {_describe_next_try(refusal, delivery)}"
+        return TaskStatus(
+            DisplayState.FAILED, Location.RESULT, at, detail, cause, (Action.RETRY, Action.CANCEL), is_urgent=True
+        )
+    return (
+        _uncommitted_body_status(delivery, at)
+        if run is not None and delivery is not None and run.task.uncommitted
+        else None
+    )
 
 
-def _uncommitted(delivery: ResultDelivery, at: datetime) -> Status:
+def _uncommitted_body_status(delivery: ResultDelivery, at: datetime) -> TaskStatus:
     if delivery.state is DeliveryState.LEASED:
-        return Status(State.RUNNING, Place.RESULT, at, "It runs in a worker's transaction.")
-    return Status(State.WAITING, Place.RESULT, at, "It waits for a worker's transaction.")
+        return TaskStatus(DisplayState.RUNNING, Location.RESULT, at, "It runs in a worker's transaction.")
+    return TaskStatus(DisplayState.WAITING, Location.RESULT, at, "It waits for a worker's transaction.")
 
 
-def _given_up(facts: Facts, at: datetime, cause: str) -> Status | None:
+def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskStatus | None:
     """If the task had not succeeded anyway, its own state says more, and a review must still be decided."""
     run, refusal = facts.run, facts.refusal
     if run is not None and run.task.state is not TaskState.SUCCEEDED:
         return None
     if refusal is not None and refusal.is_retry_requested:
-        return Status(State.WAITING, Place.RESULT, at, "A person has asked for a retry, which waits for a worker.")
+        return TaskStatus(
+            DisplayState.WAITING, Location.RESULT, at, "A person has asked for a retry, which waits for a worker."
+        )
     if refusal is None:
-        return Status(State.FAILED, Place.RESULT, at, "Its result was given up.", cause)
+        return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "Its result was given up.", cause)
     if refusal.has_given_up:
-        return Status(State.FAILED, Place.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
+        return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
     detail = f"A person has given it up, after {cause}."
-    return Status(State.CANCELLED, Place.RESULT, at, detail, "", (Action.RETRY,))
+    return TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, "", (Action.RETRY,))
 
 
-def _what_has_failed(run: FoundTask | None) -> str:
+def _describe_what_failed(run: FoundTask | None) -> str:
     if run is not None and not run.task.uncommitted:
         return "It has run, but its result cannot be stored, so nothing follows from it."
     return "It was rolled back."
 
 
-def _next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | None) -> str:
+def _describe_next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | None) -> str:
     if (refusal and refusal.is_retry_requested) or (delivery and delivery.state is DeliveryState.PENDING):
         return "The next try waits for a worker."
     if delivery is not None and delivery.state is DeliveryState.LEASED:
@@ -198,31 +206,42 @@ def _next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | None) 
     return "It is not tried again by itself."
 
 
-def _in_orbit(run: FoundTask, facts: Facts) -> Status:
+def _orbit_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
     if is_replaced(run):
-        return Status(State.WAITING, Place.ORBIT, _time(run.task.updated_at), "Its next run is on its way.")
-    return _ended(run.task) if run.task.state in OVER else _not_ended(run, facts)
+        return TaskStatus(
+            DisplayState.WAITING, Location.ORBIT, _time(run.task.updated_at), "Its next run is on its way."
+        )
+    return _ended_status(run.task) if run.task.state in OVER else _unfinished_status(run, facts)
 
 
-def _ended(task: TaskSummary) -> Status:
+def _ended_status(task: TaskSummary) -> TaskStatus:
     at = _time(task.updated_at)
     cause, code = task.cause or "", task.error_code or task.cause or ""
     if task.state is TaskState.NEEDS_REVIEW:
-        detail = meaning_of(cause) or "It may have done a part of its work."
+        detail = explain_cause(cause) or "It may have done a part of its work."
         actions = (Action.RETRY, Action.RESOLVE)
-        return Status(State.NEEDS_REVIEW, Place.ORBIT, at, detail, cause, actions, Effect.UNKNOWN, is_urgent=True)
+        return TaskStatus(
+            DisplayState.NEEDS_REVIEW,
+            Location.ORBIT,
+            at,
+            detail,
+            cause,
+            actions,
+            PossibleEffect.UNKNOWN,
+            is_urgent=True,
+        )
     if task.state is TaskState.FAILED:
-        effect = None if cause in NOT_STARTED else Effect.PARTLY
-        detail = meaning_of(cause)
+        effect = None if cause in NOT_STARTED_CAUSES else PossibleEffect.PARTLY
+        detail = explain_cause(cause)
         if task.handler in ANNOUNCEMENTS:
             detail = "Celery could not be told of this task's end, so its next steps are missing."
-        return Status(State.FAILED, Place.ORBIT, at, detail, cause, (Action.RETRY,), effect)
+        return TaskStatus(DisplayState.FAILED, Location.ORBIT, at, detail, cause, (Action.RETRY,), effect)
     if code in _FINAL_CANCELLATIONS:
-        return Status(State.CANCELLED, Place.ORBIT, at, _FINAL_CANCELLATIONS[code])
+        return TaskStatus(DisplayState.CANCELLED, Location.ORBIT, at, _FINAL_CANCELLATIONS[code])
     if task.state is TaskState.CANCELLED:
-        effect = Effect.UNDER_WAY if task.attempt_count else None
-        return Status(State.CANCELLED, Place.ORBIT, at, "", "", (Action.RETRY,), effect)
-    return Status(State.SUCCEEDED, Place.ORBIT, at)
+        effect = PossibleEffect.UNDER_WAY if task.attempt_count else None
+        return TaskStatus(DisplayState.CANCELLED, Location.ORBIT, at, "", "", (Action.RETRY,), effect)
+    return TaskStatus(DisplayState.SUCCEEDED, Location.ORBIT, at)
 
 
 def is_replaced(run: FoundTask) -> bool:
@@ -231,60 +250,83 @@ def is_replaced(run: FoundTask) -> bool:
     return run.replaced or task.retried is True or is_continued(task.state, task.error_code or task.cause)
 
 
-def _not_ended(run: FoundTask, facts: Facts) -> Status:
+def _unfinished_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
     task = run.task
     if task.state is TaskState.WAITING:
-        effect = Effect.UNKNOWN if task.effect_uncertain else None
-        return _not_started(_time(run.available_at), Place.ORBIT, facts, effect)
+        effect = PossibleEffect.UNKNOWN if task.effect_uncertain else None
+        return _not_started_status(_time(run.available_at), Location.ORBIT, facts, effect)
     where = f"It runs on {task.worker}." if task.worker else "It runs on a worker of an older release."
     if run.concurrency_key:
         where += f" It holds the concurrency key {run.concurrency_key}."
     if task.cancel_requested_at:
-        return Status(State.RUNNING, Place.ORBIT, _time(task.updated_at), f"{where} It was asked to stop.")
-    return Status(State.RUNNING, Place.ORBIT, _time(task.updated_at), where, "", (Action.CANCEL,), Effect.UNDER_WAY)
+        return TaskStatus(
+            DisplayState.RUNNING, Location.ORBIT, _time(task.updated_at), f"{where} It was asked to stop."
+        )
+    return TaskStatus(
+        DisplayState.RUNNING,
+        Location.ORBIT,
+        _time(task.updated_at),
+        where,
+        "",
+        (Action.CANCEL,),
+        PossibleEffect.UNDER_WAY,
+    )
 
 
-def _not_started(due_at: datetime, place: Place, facts: Facts, effect: Effect | None = None) -> Status:
-    state = State.SCHEDULED if due_at > facts.now else State.WAITING
+def _not_started_status(
+    due_at: datetime, place: Location, facts: TaskFacts, effect: PossibleEffect | None = None
+) -> TaskStatus:
+    state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
     if facts.is_revoked:
         # In Orbit, a cancellation also takes it off the lists at once.
-        actions = (Action.CANCEL,) if place is Place.ORBIT else ()
-        return Status(state, place, due_at, "It is revoked, so a worker will drop it.", "", actions, effect)
+        actions = (Action.CANCEL,) if place is Location.ORBIT else ()
+        return TaskStatus(state, place, due_at, "It is revoked, so a worker will drop it.", "", actions, effect)
     key = facts.run.concurrency_key if facts.run else None
     awaited = f"its turn with the concurrency key {key}, or for a free worker" if key else "a free worker"
-    detail = facts.obstacle or (f"It waits for {awaited}." if state is State.WAITING else "")
-    return Status(state, place, due_at, detail, "", (Action.CANCEL,), effect)
+    detail = facts.obstacle or (f"It waits for {awaited}." if state is DisplayState.WAITING else "")
+    return TaskStatus(state, place, due_at, detail, "", (Action.CANCEL,), effect)
 
 
-def _in_outbox(unsent: Unsent, facts: Facts) -> Status:
+def _outbox_status(unsent: Unsent, facts: TaskFacts) -> TaskStatus:
     entry, at = unsent.entry, unsent.entry.created_at.replace(tzinfo=UTC)
     if entry.state == RowState.REFUSED:
         detail = f"It could not be sent: {entry.reason}"
-        return Status(State.FAILED, Place.OUTBOX, at, detail, NOT_SENT, (Action.RETRY, Action.CANCEL), is_urgent=True)
+        return TaskStatus(
+            DisplayState.FAILED, Location.OUTBOX, at, detail, NOT_SENT, (Action.RETRY, Action.CANCEL), is_urgent=True
+        )
     if entry.state == RowState.DISCARDED:
-        return Status(State.CANCELLED, Place.OUTBOX, at, "It was given up before it started.")
+        return TaskStatus(DisplayState.CANCELLED, Location.OUTBOX, at, "It was given up before it started.")
     if entry.state == RowState.BLOCKED and facts.flow is not None and not facts.is_revoked:
-        return _blocked(facts.flow, at)
-    return _not_started(unsent.due_at, Place.OUTBOX, facts)
+        return _blocked_status(facts.flow, at)
+    return _not_started_status(unsent.due_at, Location.OUTBOX, facts)
 
 
-def _blocked(flow: Flow, at: datetime) -> Status:
+def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
     """A chord that has failed is not urgent, because Celery has told the application."""
     actions = (Action.CANCEL,) if flow.join.is_chord else (Action.START, Action.CANCEL)
     if flow.join.state not in {JoinState.HELD, JoinState.FAILED}:
-        return Status(State.WAITING, Place.OUTBOX, at, f"It waits for other tasks: {members_done(flow)}.", "", actions)
-    detail = f"It is held by a task that has not succeeded: {members_done(flow)}."
-    return Status(State.WAITING, Place.OUTBOX, at, detail, HELD, actions, is_urgent=not flow.join.is_chord)
+        return TaskStatus(
+            DisplayState.WAITING,
+            Location.OUTBOX,
+            at,
+            f"It waits for other tasks: {describe_completed_members(flow)}.",
+            "",
+            actions,
+        )
+    detail = f"It is held by a task that has not succeeded: {describe_completed_members(flow)}."
+    return TaskStatus(
+        DisplayState.WAITING, Location.OUTBOX, at, detail, HELD, actions, is_urgent=not flow.join.is_chord
+    )
 
 
-def _in_inbox(stored: Told, now: datetime) -> Status:
-    known = {one.value.upper(): one for one in State}
-    state = known.get(status_of(stored.state, stored.error_code), State.CANCELLED)
+def _inbox_status(stored: EventSummary, now: datetime) -> TaskStatus:
+    known = {one.value.upper(): one for one in DisplayState}
+    state = known.get(status_of(stored.state, stored.error_code), DisplayState.CANCELLED)
     at = _time(stored.occurred_at) if stored.occurred_at else now
-    return Status(state, Place.INBOX, at, "Only its result is still kept.", stored.error_code)
+    return TaskStatus(state, Location.INBOX, at, "Only its result is still kept.", stored.error_code)
 
 
-def without_outcome(cause: str) -> str:
+def strip_outcome_prefix(cause: str) -> str:
     """Return the cause of a failed delivery in the form that a failed task has: `Class at file:line`."""
     return cause.removeprefix(f"{Outcome.HANDLER_FAILED}: ")
 

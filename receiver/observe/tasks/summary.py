@@ -13,13 +13,13 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.dashboard import get_task_figures
-from receiver.observe.beat import BeatRows
-from receiver.observe.flows import HELD
-from receiver.observe.tasks.lists import UNFINISHED, Filter, page_of, unfinished_outside
-from receiver.observe.tasks.queues import Kind
-from receiver.observe.tasks.reader import ANSWER_S, SHARED_HANDLERS
-from receiver.observe.tasks.state import Action, Place, State
-from receiver.observe.waiting import UNKNOWN
+from receiver.observe.beat import BeatStore
+from receiver.observe.flow_problems import HELD
+from receiver.observe.task_counts import UNKNOWN_QUEUE
+from receiver.observe.tasks.lists import UNFINISHED_STATES, TaskFilter, read_page, read_unfinished_outside_orbit
+from receiver.observe.tasks.queues import TaskKind
+from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS
+from receiver.observe.tasks.state import Action, DisplayState, Location
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -28,40 +28,40 @@ if TYPE_CHECKING:
     from orbit.page.problem import Problem
     from orbit.protocol.http.causes import TaskCauses
     from orbit.protocol.http.search import TaskFigures
-    from receiver.observe.tasks.lists import Page
-    from receiver.observe.tasks.queues import Queues
-    from receiver.observe.tasks.reader import Reader
+    from receiver.observe.tasks.lists import TaskPage
+    from receiver.observe.tasks.queues import QueueDirectory
+    from receiver.observe.tasks.reader import TaskReader
 
-READ_MOST: Final = 200
-NEEDY_MOST: Final = 25
+MAX_UNFINISHED_READ: Final = 200
+MAX_FAILED_READ: Final = 25
 """Tasks that Orbit cannot count are read one by one: so many of each sort that has not ended, or that has a cause.
 The latter cost more, and the older ones move up as they are repaired."""
 
-_FAILED_FOR_GOOD: Final = Filter(state=State.FAILED, place=Place.RESULT, is_urgent=False)
-_NEEDY: Final = (
-    Filter(state=State.FAILED, place=Place.RESULT, is_urgent=True),
-    Filter(state=State.FAILED, place=Place.OUTBOX),
-    Filter(cause=HELD),
+_PERMANENT_FAILURES: Final = TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=False)
+_ATTENTION_FILTERS: Final = (
+    TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=True),
+    TaskFilter(state=DisplayState.FAILED, place=Location.OUTBOX),
+    TaskFilter(cause=HELD),
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
+class CauseGroup:
     """The tasks with one name, state and cause. With `is_capped`, there can be more. A `name` can be empty."""
 
-    state: State
+    state: DisplayState
     name: str
     cause: str
     count: int
     newest_at: datetime
     actions: tuple[Action, ...]
-    place: Place
+    place: Location
     is_urgent: bool
     is_capped: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class QueueFigures:
+class QueueCounts:
     """The tasks of a queue that have not ended, apart from those that wait for others. `capped` names counts."""
 
     name: str
@@ -69,14 +69,14 @@ class QueueFigures:
     scheduled: int = 0
     running: int = 0
     waiting_since: datetime | None = None
-    capped: frozenset[State] = frozenset()
+    capped: frozenset[DisplayState] = frozenset()
 
 
-class Summary(NamedTuple):
+class TasksOverview(NamedTuple):
     """The groups, the most urgent first, and the queues. `unserved` are those whose tasks wait without a worker."""
 
-    groups: list[Group]
-    queues: list[QueueFigures]
+    groups: list[CauseGroup]
+    queues: list[QueueCounts]
     unserved: list[str]
     figures: TaskFigures
     failing_schedules: list[str]
@@ -85,7 +85,7 @@ class Summary(NamedTuple):
     """The ids of the encryption keys that unfinished tasks need, and their workers lack."""
 
 
-class Level(StrEnum):
+class VerdictLevel(StrEnum):
     """How things stand. Only PROBLEM makes `status` exit with 1."""
 
     GOOD = "good"
@@ -96,22 +96,22 @@ class Level(StrEnum):
 class Verdict(NamedTuple):
     """One sentence about everything. `problems` are those that no group of tasks stands for, and the warnings."""
 
-    level: Level
+    level: VerdictLevel
     sentence: str
     problems: list[Problem]
 
 
-async def summary_of(reader: Reader) -> Summary:
-    """Read the summary. Raises what `Reader` raises."""
+async def read_summary(reader: TaskReader) -> TasksOverview:
+    """Read the summary. Raises what `TaskReader` raises."""
     figures = await get_task_figures(reader.client)
-    needy = [await page_of(reader, wanted, NEEDY_MOST) for wanted in _NEEDY]
+    needy = [await read_page(reader, wanted, MAX_FAILED_READ) for wanted in _ATTENTION_FILTERS]
     # These lie among any number of results that people have given up, so only the last ones are looked at.
-    needy.append(await page_of(reader, _FAILED_FOR_GOOD, NEEDY_MOST, within_s=0))
-    unfinished = await unfinished_outside(reader, READ_MOST)
-    groups = [await _with_real_name(reader, one) for one in groups_in(figures.causes)]
-    groups += [one for page in needy for one in groups_of(page)]
+    needy.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
+    unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ)
+    groups = [await _with_real_name(reader, one) for one in groups_from_causes(figures.causes)]
+    groups += [one for page in needy for one in groups_from_page(page)]
     groups.sort(key=lambda one: (not one.is_urgent, one.cause != HELD, -one.count, one.name, one.cause))
-    queues = queue_figures(reader.queues, figures, unfinished)
+    queues = count_by_queue(reader.queues, figures, unfinished)
     is_stopped = reader.queues.is_all_paused
     unserved = [
         one.name
@@ -119,25 +119,25 @@ async def summary_of(reader: Reader) -> Summary:
         if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
     ]
     if not (is_stopped or unserved):
-        unserved = unserved_internal_tasks(reader.queues, figures)
+        unserved = find_unserved_internal_queues(reader.queues, figures)
     paused = ["every queue"] if is_stopped else sorted(reader.queues.paused)
-    return Summary(
+    return TasksOverview(
         groups,
         queues,
         unserved,
         figures,
-        [*await _failing_schedules(reader), *await _failing_beat_entries(reader)],
+        [*await _read_failing_schedules(reader), *await _read_failing_beat_entries(reader)],
         paused,
-        missing_keys(reader.queues, figures),
+        find_missing_keys(reader.queues, figures),
     )
 
 
-async def _failing_beat_entries(reader: Reader) -> list[str]:
-    beat = BeatRows(reader.lanes, reader.settings.scope, budget_s=ANSWER_S)
+async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
+    beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
     return [one.name for one in await beat.entries(await beat.lease()) if one.error]
 
 
-async def _failing_schedules(reader: Reader) -> list[str]:
+async def _read_failing_schedules(reader: TaskReader) -> list[str]:
     """An application without schedules needs no permission for them."""
     names, after = [], None
     try:
@@ -152,46 +152,50 @@ async def _failing_schedules(reader: Reader) -> list[str]:
         return []
 
 
-async def _with_real_name(reader: Reader, group: Group) -> Group:
+async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
     """Only a task has its name with the letters that Orbit does not allow."""
     if not is_hashed(group.name):
         return group
-    page = await page_of(reader, Filter(state=group.state, name=group.name), 1, within_s=0)
+    page = await read_page(reader, TaskFilter(state=group.state, name=group.name), 1, within_s=0)
     return replace(group, name=page.tasks[0].name) if page.tasks else group
 
 
-def unserved_internal_tasks(queues: Queues, figures: TaskFigures) -> list[str]:
+def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
     """Return the queues whose announcements wait for a worker. The figures of the queues leave those out. No I/O."""
     names = {
-        queues.name_of(Kind(kind.handler, kind.handler_version, kind.payload_version))
+        queues.name_of(TaskKind(kind.handler, kind.handler_version, kind.payload_version))
         for kind in figures.kinds
         if kind.due and kind.handler in ANNOUNCEMENTS
     }
     # Any worker takes one without a queue, such as the task that sends a chord's callback.
     return sorted(
-        name for name in names - queues.paused if (not queues.workers if name == UNKNOWN else queues.is_unserved(name))
+        name
+        for name in names - queues.paused
+        if (not queues.workers if name == UNKNOWN_QUEUE else queues.is_unserved(name))
     )
 
 
-def missing_keys(queues: Queues, figures: TaskFigures) -> list[str]:
+def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
     """A delayed task counts too, so that a key that was removed too early is missed before it is due. No I/O."""
     kinds = (
-        Kind(one.handler, one.handler_version, one.payload_version) for one in figures.kinds if one.due or one.delayed
+        TaskKind(one.handler, one.handler_version, one.payload_version)
+        for one in figures.kinds
+        if one.due or one.delayed
     )
     return sorted({key_id for kind in kinds if (key_id := queues.missing_key(kind))})
 
 
-def groups_in(causes: TaskCauses) -> list[Group]:
+def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     """Return the groups that Orbit has counted. It does not know the names behind all handlers. No I/O."""
     return [
-        Group(
-            state=State.NEEDS_REVIEW if is_review else State.FAILED,
+        CauseGroup(
+            state=DisplayState.NEEDS_REVIEW if is_review else DisplayState.FAILED,
             name="" if one.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else one.handler,
             cause=one.cause,
             count=one.open,
             newest_at=parse_time(one.newest_at, "newest_at"),
             actions=(Action.RETRY, Action.RESOLVE) if is_review else (Action.RETRY,),
-            place=Place.ORBIT,
+            place=Location.ORBIT,
             is_urgent=is_review,
             is_capped=one.state in causes.incomplete,
         )
@@ -201,12 +205,12 @@ def groups_in(causes: TaskCauses) -> list[Group]:
     ]
 
 
-def groups_of(page: Page) -> list[Group]:
+def groups_from_page(page: TaskPage) -> list[CauseGroup]:
     """Count the tasks of a page. No I/O."""
-    groups: dict[tuple[str, str, bool], Group] = {}
+    groups: dict[tuple[str, str, bool], CauseGroup] = {}
     for task in page.tasks:
         status = task.status
-        first = Group(
+        first = CauseGroup(
             state=status.state,
             name=task.name,
             cause=status.cause,
@@ -222,16 +226,16 @@ def groups_of(page: Page) -> list[Group]:
     return list(groups.values())
 
 
-def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -> list[QueueFigures]:
+def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable[TaskPage]) -> list[QueueCounts]:
     """Add up Orbit's counts, and the tasks that Orbit has not got yet or takes for ended. No I/O."""
-    counts: Counter[tuple[str, State]] = Counter()
-    capped: set[tuple[str, State]] = set()
+    counts: Counter[tuple[str, DisplayState]] = Counter()
+    capped: set[tuple[str, DisplayState]] = set()
     since: dict[str, list[datetime]] = {}
     for one in figures.kinds:
         if one.handler in ANNOUNCEMENTS:
             continue
-        name = queues.name_of(Kind(one.handler, one.handler_version, one.payload_version))
-        for state, count in zip(UNFINISHED, (one.due, one.delayed, one.running), strict=True):
+        name = queues.name_of(TaskKind(one.handler, one.handler_version, one.payload_version))
+        for state, count in zip(UNFINISHED_STATES, (one.due, one.delayed, one.running), strict=True):
             counts[name, state] += count
             capped |= {(name, state)} if count >= COUNTED else set()
         if one.due_since:
@@ -242,23 +246,26 @@ def queue_figures(queues: Queues, figures: TaskFigures, pages: Iterable[Page]) -
         for task in page.tasks:
             counts[task.queue, task.status.state] += 1
             capped |= {(task.queue, task.status.state)} if page.next else set()
-            if task.status.state is State.WAITING:
+            if task.status.state is DisplayState.WAITING:
                 since.setdefault(task.queue, []).append(task.status.at)
     return [
-        QueueFigures(
+        QueueCounts(
             name=name,
-            waiting=counts[name, State.WAITING],
-            scheduled=counts[name, State.SCHEDULED],
-            running=counts[name, State.RUNNING],
+            waiting=counts[name, DisplayState.WAITING],
+            scheduled=counts[name, DisplayState.SCHEDULED],
+            running=counts[name, DisplayState.RUNNING],
             waiting_since=min(since.get(name, ()), default=None),
             # What was not read can be in any queue.
-            capped=frozenset(state for own, state in capped if own == name) | ({State.WAITING} if has_more else set()),
+            capped=frozenset(state for own, state in capped if own == name)
+            | ({DisplayState.WAITING} if has_more else set()),
         )
         for name in sorted({*queues.names, *(name for name, _ in +counts)})
     ]
 
 
-def verdict_on(problems: Sequence[Problem], summary: Summary | None, warnings: Sequence[Problem] = ()) -> Verdict:
+def decide_verdict(
+    problems: Sequence[Problem], summary: TasksOverview | None, warnings: Sequence[Problem] = ()
+) -> Verdict:
     """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
     groups = summary.groups if summary else []
     urgent = [one for one in groups if one.is_urgent]
@@ -268,9 +275,9 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None, warnings: S
     if others:
         parts.append("there is 1 problem" if len(others) == 1 else f"there are {len(others):,} problems")
     if urgent:
-        parts.append(f"{_tasks(urgent, 'needs', 'need')} a person")
+        parts.append(f"{_count_with_verb(urgent, 'needs', 'need')} a person")
     if summary and summary.unserved:
-        names = ["some waiting tasks" if name == UNKNOWN else f"the queue {name}" for name in summary.unserved]
+        names = ["some waiting tasks" if name == UNKNOWN_QUEUE else f"the queue {name}" for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")
     if summary and summary.missing_keys:
         parts.append(f"encrypted tasks wait for a worker with the key {' or '.join(summary.missing_keys)}")
@@ -280,17 +287,19 @@ def verdict_on(problems: Sequence[Problem], summary: Summary | None, warnings: S
         parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
     if warnings:
         parts.append("there is 1 warning" if len(warnings) == 1 else f"there are {len(warnings):,} warnings")
-    if not parts and (failed := [one for one in groups if one.state is State.FAILED]):
-        parts.append(f"the system works, but {_tasks(failed, 'has', 'have')} failed")
+    if not parts and (failed := [one for one in groups if one.state is DisplayState.FAILED]):
+        parts.append(f"the system works, but {_count_with_verb(failed, 'has', 'have')} failed")
     # A chord can fail without a failed task, as by a revocation or by `mark_as_failure`.
     if not parts and (callbacks := [group for group in groups if group.cause == HELD]):
-        parts.append(f"the system works, but {_tasks(callbacks, 'waits', 'wait')} for a chord that has failed")
-    level = Level.PROBLEM if problems else Level.ATTENTION if parts else Level.GOOD
+        parts.append(
+            f"the system works, but {_count_with_verb(callbacks, 'waits', 'wait')} for a chord that has failed"
+        )
+    level = VerdictLevel.PROBLEM if problems else VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
     sentence = ", and ".join(parts) or "everything works"
     return Verdict(level, sentence[0].upper() + sentence[1:], [*others, *warnings])
 
 
-def _tasks(groups: Sequence[Group], one_does: str, several_do: str) -> str:
+def _count_with_verb(groups: Sequence[CauseGroup], one_does: str, several_do: str) -> str:
     count = sum(one.count for one in groups)
     least = "at least " if any(one.is_capped for one in groups) else ""
     return f"{least}1 task {one_does}" if count == 1 else f"{least}{count:,} tasks {several_do}"

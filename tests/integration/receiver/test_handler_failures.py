@@ -212,7 +212,7 @@ async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop)
 
 @pytest.mark.long
 async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(shop, monkeypatch):
-    monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
+    monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", 500)
     tasks = await shop.failed_for_hours(5)
     subscription = f"/v1/subscriptions/{shop.subscription_id}"
 
@@ -237,7 +237,7 @@ async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(sho
 
 @pytest.mark.long
 async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monkeypatch):
-    monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
+    monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", 500)
     await shop.failed_for_hours(2)
     async with Receiver(variables=shop.variables):
         await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})

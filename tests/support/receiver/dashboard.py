@@ -12,10 +12,10 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.monitor import Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import site
-from receiver.dashboard.visit import Connections, Visit
-from receiver.observe.tasks.history import find
-from receiver.observe.tasks.lists import Filter, page_of
-from receiver.observe.tasks.reader import Reader
+from receiver.dashboard.request import Connections, PageRequest
+from receiver.observe.tasks.history import find_task
+from receiver.observe.tasks.lists import TaskFilter, read_page
+from receiver.observe.tasks.reader import TaskReader
 from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
@@ -70,15 +70,15 @@ class Desk:
     @asynccontextmanager
     async def reading(self):
         async with self.connect() as (settings, client, lanes, _):
-            yield await Reader.open(settings, client, lanes)
+            yield await TaskReader.open(settings, client, lanes)
 
     async def open(self, href, form=None, **more):
         """Follow a link, or post a form, and then any redirection."""
         url = urlsplit(href)
         fields = dict(parse_qsl(url.query)) | (form or {})
         options = {"may_change": True, "user": "alice", "csrf": ("csrf", "token")} | more
-        visit = Visit(path=url.path.removeprefix("./"), fields=fields, is_post=form is not None, **options)
-        found = await site.answer(visit, self.connect)
+        visit = PageRequest(path=url.path.removeprefix("./"), fields=fields, is_post=form is not None, **options)
+        found = await site.respond(visit, self.connect)
         return await self.open(found.headers["Location"]) if isinstance(found, Page) else Shown(site.render(found))
 
     async def press(self, href, **fields):
@@ -88,7 +88,7 @@ class Desk:
 
     async def task(self, text):
         async with self.reading() as reader:
-            return await find(reader, text)
+            return await find_task(reader, text)
 
     async def until(self, **states):
         """Wait until the tasks with these ids have these states."""
@@ -100,7 +100,7 @@ class Desk:
         ids, positions = [], None
         async with self.reading() as reader:
             while positions is None or positions:
-                page = await page_of(reader, Filter(**conditions), limit, positions)
+                page = await read_page(reader, TaskFilter(**conditions), limit, positions)
                 ids, positions = ids + [one.id for one in page.tasks], page.next
         return ids
 

@@ -73,11 +73,13 @@ async def test_during_an_outage_every_request_ends_in_time_even_if_others_have_l
     accepted = asyncio.Queue()
     silent = await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0)
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", f"mysql://shop:secret@127.0.0.1:{silent.sockets[0].getsockname()[1]}/shop")
-    monkeypatch.setattr(site, "ANSWER_S", 1)
+    monkeypatch.setattr(site, "REQUEST_TIMEOUT_S", 1)
     http = mounted()
     await http.get("/tasks/missing")  # imports the pages
     async with asyncio.timeout(8):  # less than ten rounds would take
-        first, *others = (asyncio.create_task(http.get("/tasks/list")) for _ in range(10 * asgi.AT_ONCE))
+        first, *others = (
+            asyncio.create_task(http.get("/tasks/list")) for _ in range(10 * asgi.MAX_CONCURRENT_REQUESTS)
+        )
         writer = await accepted.get()
         first.cancel()
         assert {answer.status_code for answer in await asyncio.gather(*others)} == {503}

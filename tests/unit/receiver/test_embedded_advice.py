@@ -9,7 +9,7 @@ from orbit.runtime import advice
 from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
 from receiver.commands.errors import explain_error
 from receiver.observe.backlog import DISCARDED, Backlog
-from receiver.observe.problems import problems
+from receiver.observe.problems import find_problems
 from receiver.setup.advice import for_subscription
 
 OF_SEPARATE = re.compile(r"orbit-admin|ORBIT_URL|ORBIT_TOKEN|prox(y|ies)|operator|credential")
@@ -29,11 +29,11 @@ def about_error(error):
 def about_failures(cause):
     failed = Counter({cause: 1})
     backlog = Backlog(True, 64, dict.fromkeys(DeliveryState, 1), 0, 0, [], failed, failed)
-    return problems({}, None, backlog, "subscription")[0].todo
+    return find_problems({}, None, backlog, "subscription")[0].todo
 
 
 def about_checks(checks):
-    return problems(checks, None, "no answer", "subscription")[0].todo
+    return find_problems(checks, None, "no answer", "subscription")[0].todo
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.observe.tasks.summary import READ_MOST
+from receiver.observe.tasks.summary import MAX_UNFINISHED_READ
 from receiver.restore.lost_tasks import SPOT_CHECKS
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
@@ -41,7 +41,7 @@ async def test_a_full_outbox_is_not_read(desk):
                 assert (await desk.open(href)).status == 200
     await named_rows(desk.dsn, "ALTER TABLE receiver_outbox STATS_AUTO_RECALC = DEFAULT")
     assert all(large[href] <= small[href] + 20 for href in small), (small, large)
-    assert f"{READ_MOST}+ 1 h" in (await desk.open("./")).text, "the oldest rows tell the longest wait"
+    assert f"{MAX_UNFINISHED_READ}+ 1 h" in (await desk.open("./")).text, "the oldest rows tell the longest wait"
 
 
 async def test_older_tasks_in_orbit_come_after_many_newer_ones_in_the_outbox(desk):

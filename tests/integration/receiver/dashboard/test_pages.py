@@ -10,7 +10,7 @@ from orbit.sdk import HTTPError
 from orbit.server.records.tables import schedules
 from receiver.commands.status import collect_status
 from receiver.dashboard import decisions
-from receiver.observe.tasks.state import Place, State
+from receiver.observe.tasks.state import DisplayState, Location
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
@@ -38,9 +38,9 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
     async with desk.working("-Q", "celery,default"):
         await desk.until(member="failed", review="needs_review", body="failed", final="failed", a="needs_review")
         await eventually(lambda: desk.listed(cause="held"), lambda ids: sorted(ids) == ["b", "callback"])
-        await eventually(lambda: desk.listed(state=State.SUCCEEDED), lambda ids: sorted(ids) == ["good"])
+        await eventually(lambda: desk.listed(state=DisplayState.SUCCEEDED), lambda ids: sorted(ids) == ["good"])
         await eventually(lambda: desk.task("final"), lambda one: not one.status.is_urgent)
-        assert {state.value: sorted(await desk.listed(state=state, limit=2)) for state in State} == {
+        assert {state.value: sorted(await desk.listed(state=state, limit=2)) for state in DisplayState} == {
             "scheduled": ["later"],
             "waiting": ["b", "callback", "letter"],
             "running": [],
@@ -114,20 +114,20 @@ async def test_a_replacement_is_no_second_row_and_a_double_click_acts_once(desk,
 
 @pytest.mark.long
 async def test_a_flood_is_paused_and_cancelled_step_by_step(desk, monkeypatch):
-    monkeypatch.setattr(decisions, "BATCH", 4)
+    monkeypatch.setattr(decisions, "BATCH_SIZE", 4)
     async with desk.working():
         await desk.press((await desk.open("./")).link("Pause mail"))
         await desk.send(**{f"flood{number}": mail.s(number) for number in range(10)}, other=echo.s(1))
         await desk.until(other="succeeded")
-        await eventually(lambda: desk.listed(queue="mail", place=Place.ORBIT), lambda ids: len(ids) == 10)
+        await eventually(lambda: desk.listed(queue="mail", place=Location.ORBIT), lambda ids: len(ids) == 10)
         # The relay marks sent rows a moment later. Until then, they are counted in both places.
-        await eventually(lambda: desk.listed(queue="mail", place=Place.OUTBOX), lambda ids: not ids)
+        await eventually(lambda: desk.listed(queue="mail", place=Location.OUTBOX), lambda ids: not ids)
         listed = await desk.open((await desk.open("./")).link("10"))
         page = await desk.open(listed.link("Cancel all"))
         assert "Cancel 10 tasks?" in page.text
         await desk.send(newer=mail.s("wanted"))
 
-        monkeypatch.setattr(decisions, "STEP_S", 0)
+        monkeypatch.setattr(decisions, "REQUEST_BUDGET_S", 0)
         seen = []
         while "confirmed" in page.form:
             page = await desk.open(page.action, page.form)
@@ -135,7 +135,10 @@ async def test_a_flood_is_paused_and_cancelled_step_by_step(desk, monkeypatch):
         assert (seen, "10 tasks were cancelled" in page.text) == (["4", "8", None], True)
         await desk.press((await desk.open("./")).link("Resume mail"))
         await desk.until(newer="succeeded")
-    assert (len(await desk.listed(state=State.CANCELLED)), await desk.listed(state=State.WAITING)) == (10, [])
+    assert (len(await desk.listed(state=DisplayState.CANCELLED)), await desk.listed(state=DisplayState.WAITING)) == (
+        10,
+        [],
+    )
 
 
 @pytest.mark.long
@@ -151,7 +154,10 @@ async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_fail
         await desk.press((await desk.open("task?id=body")).link("Cancel"))
         await desk.until(body="cancelled")
         await eventually(lambda: desk.open("./"), lambda page: page.title == "Everything works")
-    assert (await desk.notes(), sorted(await desk.listed(state=State.CANCELLED))) == ([], ["b", "body", "unsent"])
+    assert (await desk.notes(), sorted(await desk.listed(state=DisplayState.CANCELLED))) == (
+        [],
+        ["b", "body", "unsent"],
+    )
 
 
 @pytest.mark.long

@@ -7,8 +7,8 @@ from secrets import token_urlsafe
 import pytest
 
 from receiver.observe.tasks import history
-from receiver.observe.tasks.state import State
-from receiver.observe.tasks.summary import summary_of
+from receiver.observe.tasks.state import DisplayState
+from receiver.observe.tasks.summary import read_summary
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
@@ -41,9 +41,9 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
             assert [word for word in ("Failed", "exception", "urgent") if word in page.html] == [], name
 
     await assert_pages()
-    assert sorted(await desk.listed(state=State.WAITING)) == sorted(NAMES)
+    assert sorted(await desk.listed(state=DisplayState.WAITING)) == sorted(NAMES)
     async with desk.reading() as reader:
-        assert sum(queue.waiting for queue in (await summary_of(reader)).queues) == len(NAMES)
+        assert sum(queue.waiting for queue in (await read_summary(reader)).queues) == len(NAMES)
     desk.broken.unlink()
     async with working(desk):
         await desk.until(**dict.fromkeys(NAMES, "succeeded"))
@@ -55,7 +55,7 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
         await desk.until(rejected="succeeded")
         assert "Asked to be requeued" in (await desk.open("task?id=rejected")).text
 
-    monkeypatch.setattr(history, "RECEIPTS_COUNTED", 2)
+    monkeypatch.setattr(history, "MAX_RECEIPTS_COUNTED", 2)
     assert "Steps committed 2+" in (await desk.open("task?id=app")).text
     await sql(desk.dsn, "DROP TABLE receiver_receipts")
     page = await desk.open("task?id=app")

@@ -9,7 +9,7 @@ import pytest
 from celery import chord, group
 
 from receiver.commands.status import collect_status
-from receiver.observe.stalls.flows import StallCheck, Stalls
+from receiver.observe.stalls.flows import StallCheck, StallReport
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
@@ -29,7 +29,7 @@ async def status(desk):
 
 async def check(desk, most=2000):
     async with desk.connect() as (settings, client, lanes, _):
-        return await StallCheck(client, lanes, settings.subscription_id, most=most).run(within_s=120)
+        return await StallCheck(client, lanes, settings.subscription_id, limit=most).run(within_s=120)
 
 
 async def until_rows(desk, query):
@@ -51,7 +51,7 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
         chord([shrug.s(1) | echo.s()], echo.s().set(task_id="given-up")),
         chord([chord([echo.s(1).set(countdown=3600) | echo.s()], echo.s()), echo.s(2)], echo.s()),
     )
-    assert await check(desk) == Stalls(), "the members are still in the outbox"
+    assert await check(desk) == StallReport(), "the members are still in the outbox"
     async with desk.working():
         found = await eventually(lambda: status(desk), lambda found: len(found.get("warnings", ())) == 2)
         assert found["problems"] == [], "a webhook may still complete these members"
@@ -175,7 +175,7 @@ async def test_members_that_wait_for_a_queue_or_for_their_commit_are_live(desk):
         )
         await desk.until(body="failed")
         await until_sent(desk)
-        assert await check(desk) == Stalls()
+        assert await check(desk) == StallReport()
 
 
 @pytest.mark.long
@@ -192,7 +192,7 @@ async def test_what_cannot_be_read_is_neither_stalled_nor_healthy(desk, monkeypa
     await desk.send(
         chord([echo.s(1).set(encrypted=True) | echo.s(), echo.s(2).set(encrypted=True) | echo.s()], echo.s())
     )
-    assert await check(desk) == Stalls()
+    assert await check(desk) == StallReport()
     stalled, unchecked = await check(desk, most=1)
     assert (list(stalled), bool(unchecked)) == ([], True)
     monkeypatch.delenv(KEYS)
@@ -206,10 +206,10 @@ async def test_a_task_is_named_whose_member_will_get_no_result(desk, ran, platfo
     async with desk.working():
         await until_rows(desk, "SELECT 1 FROM receiver_members")
         (row,) = await until_rows(desk, "SELECT task_id FROM receiver_outbox WHERE state = 'submitted'")
-    assert await check(desk) == Stalls()
+    assert await check(desk) == StallReport()
     async with desk.connect() as connections:
         await connections.client.cancel_task(row["task_id"])
-        assert await check(desk) == Stalls(), "its result is on its way"
+        assert await check(desk) == StallReport(), "its result is on its way"
         delivery_id = (await desk.task("a")).facts.run.delivery.delivery_id
         await named_rows(platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE delivery_id = %s", delivery_id)
         await connections.client.discard_delivery(delivery_id)
@@ -257,7 +257,7 @@ async def test_a_busy_and_healthy_system_raises_no_alarm(desk, monkeypatch):
             await desk.send(*(chord([member, echo.s(0)], echo.s()) for member in members(number)))
             async with asyncio.timeout(120):
                 while await named_rows(desk.dsn, unfinished):
-                    assert await check(desk) == Stalls()
+                    assert await check(desk) == StallReport()
                     checks += 1
     assert checks
 
@@ -271,4 +271,4 @@ async def test_a_backlog_between_two_chords_does_not_use_up_the_search(desk):
         for signatures in ([chord([later(0)], echo.s())], map(later, range(350)), [chord([later(0)], echo.s())]):
             await desk.send(*signatures)
             await until_sent(desk)
-    assert await check(desk, most=250) == Stalls()
+    assert await check(desk, most=250) == StallReport()

@@ -6,7 +6,7 @@ from asyncio import to_thread
 import pytest
 
 from orbit.server.services.access import Permission
-from receiver.observe.tasks.state import State
+from receiver.observe.tasks.state import DisplayState
 from receiver.setup.install import init
 from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, visitor
 from tests.support.browser import watched
@@ -57,10 +57,10 @@ async def test_buttons_need_their_option_the_token_and_a_form_of_the_page(desk):
         ]
         assert [one.status_code for one in refusals] == [403, 405, 401, 403, 413]
         assert (await client.get("/change", params=form)).url.path == "/change", "a link only leads to the question"
-        assert (await desk.task("letter")).status.state is State.WAITING
+        assert (await desk.task("letter")).status.state is DisplayState.WAITING
 
         answer = await client.post("/change", data=form)
-        assert (answer.url.path, (await desk.task("letter")).status.state) == ("/task", State.CANCELLED)
+        assert (answer.url.path, (await desk.task("letter")).status.state) == ("/task", DisplayState.CANCELLED)
         assert "Zoë" in shown(answer).text, "the history has the name from the audit"
 
 

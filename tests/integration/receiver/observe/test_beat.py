@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from receiver.commands.status import collect_status
-from receiver.observe.beat import BeatRows
+from receiver.observe.beat import BeatStore
 from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
@@ -23,7 +23,7 @@ async def test_a_database_without_the_table_has_nothing_to_report(desk):
     await sql(desk.dsn, "RENAME TABLE receiver_beat TO elsewhere")
     try:
         status, page = await collect_status(desk.settings, None), await desk.open("schedules")
-        assert not await BeatRows(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
+        assert not await BeatStore(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
     finally:
         await sql(desk.dsn, "RENAME TABLE elsewhere TO receiver_beat")
     assert (status["problems"], [name for name in status if "beat" in name]) == ([], [])
@@ -87,7 +87,7 @@ async def test_the_page_needs_no_permission_for_schedules(desk, tmp_path, node, 
 async def test_a_person_can_say_that_nobody_is_expected_any_more(desk, ran):
     await write_entry(desk.dsn, desk.settings.scope, "odd", error="EncodeError")
     await write_lease(desk.dsn, desk.settings.scope)
-    assert not await BeatRows(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
+    assert not await BeatStore(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
     assert (await collect_status(desk.settings, None))["beat_in_charge"] == "one@shop"
 
     await write_lease(desk.dsn, desk.settings.scope, age_s=600)

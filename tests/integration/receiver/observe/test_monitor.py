@@ -19,7 +19,7 @@ from receiver.inbox.health import Health
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
-from receiver.observe.waiting import count_waiting
+from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.rows import Quarantine

@@ -7,7 +7,7 @@ from collections import Counter
 
 from orbit.sdk import DeliveryState
 from receiver.observe.backlog import Backlog
-from receiver.observe.problems import problems
+from receiver.observe.problems import find_problems
 from tests.support.checkout import ROOT
 
 FINE = dict.fromkeys(("database", "orbit", "outage", "handler", "draining"))
@@ -17,17 +17,17 @@ CAUSE = "handler_failed: KeyError at /it's/$shop.py:7"
 
 
 def test_there_are_none_while_everything_works() -> None:
-    assert problems(FINE, None, IDLE, ID) == []
+    assert find_problems(FINE, None, IDLE, ID) == []
 
 
 def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook() -> None:
     expired = Counter({None: 60, "invalid": 4})
     paused = IDLE._replace(enabled=False, failing=expired + Counter(["discarded"]), given_up=expired)
     found = [
-        *problems(dict.fromkeys(FINE, "a reason"), None, paused, ID, doubt_s=100.0),
-        *problems(FINE | {"outage": "a reason"}, None, IDLE, ID, quarantined=1),
-        *problems(FINE, None, IDLE._replace(overdue_s=1000.0), ID),
-        *problems(FINE, None, "no answer", ID),
+        *find_problems(dict.fromkeys(FINE, "a reason"), None, paused, ID, doubt_s=100.0),
+        *find_problems(FINE | {"outage": "a reason"}, None, IDLE, ID, quarantined=1),
+        *find_problems(FINE, None, IDLE._replace(overdue_s=1000.0), ID),
+        *find_problems(FINE, None, "no answer", ID),
     ]
     assert len({one.title for one in found}) == 13
     first = found[:9]
@@ -39,7 +39,7 @@ def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook() -> None:
 
 
 def test_with_an_older_node_the_quarantine_is_counted() -> None:
-    (found,) = problems(FINE, None, IDLE._replace(uncounted="The node is too old"), ID, quarantined=1000)
+    (found,) = find_problems(FINE, None, IDLE._replace(uncounted="The node is too old"), ID, quarantined=1000)
     assert found.title == "1,000 refused events wait for a person"
     assert "The node is too old, and the quarantine keeps at most 1,000" in found.advice
 
@@ -47,51 +47,51 @@ def test_with_an_older_node_the_quarantine_is_counted() -> None:
 def test_repeated_deliveries_are_a_problem_unless_refused_events_explain_them() -> None:
     repeated = IDLE._replace(again=[ID])
     for quarantined, sources in ((0, ["Orbit"]), (1, ["database"])):
-        assert [one.source for one in problems({}, None, repeated, ID, quarantined=quarantined)] == sources
+        assert [one.source for one in find_problems({}, None, repeated, ID, quarantined=quarantined)] == sources
 
 
 def test_the_advice_for_old_events_depends_on_whether_others_are_stored() -> None:
     late = IDLE._replace(overdue_s=1000.0)
-    assert "too slowly" in problems({}, None, late, ID, storing=True)[0].advice
-    assert "restart one that hangs" in problems({}, None, late, ID)[0].advice
+    assert "too slowly" in find_problems({}, None, late, ID, storing=True)[0].advice
+    assert "restart one that hangs" in find_problems({}, None, late, ID)[0].advice
 
 
 def test_one_cause_is_one_problem() -> None:
     failing = FINE | {"handler": "your handler fails: KeyError at shop.py:7"}
-    (found,) = problems(failing, None, IDLE, ID, quarantined=3)
+    (found,) = find_problems(failing, None, IDLE, ID, quarantined=3)
     assert "KeyError at shop.py:7" in found.advice
     many = Counter({CAUSE: 1500})
     stopped = IDLE._replace(failing=many, given_up=many, deliveries={DeliveryState.EXPIRED: 1500}, overdue_s=1000.0)
-    (found,) = problems(failing, None, stopped, ID, quarantined=1000)
+    (found,) = find_problems(failing, None, stopped, ID, quarantined=1000)
     assert found.title == f"1,500 results cannot be stored: {CAUSE}"
     for said in ("No other events are sent", "at least 3 new events in a row", "restart the workers"):
         assert said in found.advice
     assert shlex.split(found.command) == ["receiver", "quarantine", "redeliver", "--cause", CAUSE]
     # If Orbit cannot be reached, it cannot say what is waiting either.
-    assert len(problems(FINE | {"orbit": "not connected"}, None, "no answer", ID)) == 1
-    assert len(problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE._replace(overdue_s=1000.0), ID)) == 1
+    assert len(find_problems(FINE | {"orbit": "not connected"}, None, "no answer", ID)) == 1
+    assert len(find_problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE._replace(overdue_s=1000.0), ID)) == 1
 
 
 def test_a_worker_that_cannot_run_tasks_is_a_problem_unless_another_explains_it() -> None:
     stalled = FINE | {"worker": "its event loop is blocked"}
-    (found,) = problems(stalled, None, IDLE, ID)
+    (found,) = find_problems(stalled, None, IDLE, ID)
     assert found.urgent
     assert "event loop is blocked" in found.advice
     for other in ("orbit", "draining"):
-        assert [one.source for one in problems(stalled | {other: "why"}, None, IDLE, ID)] == [f"receiver: {other}"]
+        assert [one.source for one in find_problems(stalled | {other: "why"}, None, IDLE, ID)] == [f"receiver: {other}"]
     # Results do not wait for the worker, so it is no excuse for late ones.
-    assert len(problems(stalled, None, IDLE._replace(overdue_s=1000.0), ID)) == 2
+    assert len(find_problems(stalled, None, IDLE._replace(overdue_s=1000.0), ID)) == 2
 
 
 def test_after_a_restore_the_replay_comes_before_any_decision_about_refused_events() -> None:
-    replay, refused = problems(FINE, None, IDLE, ID, quarantined=5, missing=5)
+    replay, refused = find_problems(FINE, None, IDLE, ID, quarantined=5, missing=5)
     assert replay.command == "receiver replay --missing"
     assert "replay" in refused.advice
-    assert "replay" not in problems(FINE, None, IDLE, ID, quarantined=5)[0].advice
+    assert "replay" not in find_problems(FINE, None, IDLE, ID, quarantined=5)[0].advice
 
 
 def test_failures_and_delays_during_a_restore_do_not_ask_for_a_restart() -> None:
     for backlog in (IDLE._replace(overdue_s=1000.0), IDLE._replace(failing=Counter([CAUSE]))):
         for checks in (FINE, FINE | {"handler": "your handler fails"}):
-            (found,) = problems(checks, None, backlog, ID, quarantined=3, paused=True)
+            (found,) = find_problems(checks, None, backlog, ID, quarantined=3, paused=True)
             assert found.command == "receiver replay --missing"

@@ -8,8 +8,8 @@ import pytest
 from orbit.protocol.http.search import FoundTask
 from receiver.cli.reading import tasks as command
 from receiver.inbox.outcome import Outcome
-from receiver.observe.find import Told
-from receiver.observe.tasks.state import Facts, State, status_for
+from receiver.observe.find import EventSummary
+from receiver.observe.tasks.state import DisplayState, TaskFacts, decide_status
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX
 from receiver.quarantine.rows import QuarantineEntry
 from receiver.records.quarantine import State as Keeping
@@ -73,22 +73,22 @@ CASES = {
         "needs_review!",
         "retry resolve",
     ),
-    "only in the inbox": ({"stored": Told(state="FAILED", occurred_at=EARLIER)}, "failed", ""),
+    "only in the inbox": ({"stored": EventSummary(state="FAILED", occurred_at=EARLIER)}, "failed", ""),
 }
 
 
 @pytest.mark.parametrize(("facts", "state", "actions"), CASES.values(), ids=CASES)
 def test_the_state(facts, state, actions):
     """An exclamation mark says that the task does not end without a person."""
-    status = status_for(Facts(now=NOW, **facts))
+    status = decide_status(TaskFacts(now=NOW, **facts))
     assert (status.state + "!" * status.is_urgent, " ".join(status.actions)) == (state, actions)
 
 
 def test_a_failure_has_the_same_cause_wherever_it_is_known():
     places = [{"run": run("FAILED", cause=CAUSE)}, {"run": body("LEASED", **FAILING)}, {"refusal": refusal()}]
-    assert {status_for(Facts(now=NOW, **one)).cause for one in places} == {CAUSE}
+    assert {decide_status(TaskFacts(now=NOW, **one)).cause for one in places} == {CAUSE}
 
 
 def test_the_command_offers_every_state():
     (option,) = (one for one in command.params if "--state" in one.opts)
-    assert list(option.type.choices) == list(State)
+    assert list(option.type.choices) == list(DisplayState)

@@ -32,10 +32,10 @@ from receiver.inbox.health import Health
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
-from receiver.observe.page.facts import EVENTS
-from receiver.observe.page.views import page as serve
+from receiver.observe.page.data import MAX_EVENTS_SHOWN
+from receiver.observe.page.views import serve_pages as serve
 from receiver.observe.tally import PERIOD_S, Tally
-from receiver.observe.waiting import count_waiting
+from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.refusal import RefusedEvent
@@ -132,8 +132,8 @@ class Scene:
         now, tally = time.monotonic(), self.tally
         tally.last_age_s = 0.038
         for place in range(lasting_s // PERIOD_S, -1, -1):
-            for periods in (tally.quarter, tally.day):
-                periods.begin(now - place * PERIOD_S, tally.totals)
+            for periods in (tally.last_15_minutes, tally.last_24_hours):
+                periods.start_period(now - place * PERIOD_S, tally.totals)
             wave = 1 + 0.1 * (place * 7 % 11 - 5) + 0.3 * math.sin(place / 500)
             tally.outcomes[Outcome.APPLIED] += int(rate * PERIOD_S * wave)
             tally.outcomes[Outcome.HANDLER_FAILED] += refused * (place < 4)
@@ -149,7 +149,7 @@ async def scene(
     node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> Scene:
     """A receiver that has stored some events, and whose page counts all of them at the first visit."""
-    monkeypatch.setattr("receiver.observe.page.facts.COUNTING_S", 30)
+    monkeypatch.setattr("receiver.observe.page.data.COUNTING_BUDGET_S", 30)
     known = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
     store = Store(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
     scene = Scene(
@@ -170,7 +170,7 @@ async def scene(
             task_id=likely_id(-number),
             result=msgspec.Raw(PERSONAL) if kind == "task.succeeded" else None,
         )
-        scene.tally.stored(event, await store.apply(event), time.monotonic())
+        scene.tally.record_stored(event, await store.apply(event), time.monotonic())
     return scene
 
 
@@ -199,8 +199,8 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
         await browser.follow(browser.page.get_by_role("link", name="Older events"))
         older = await browser.page.get_by_role("row").all_inner_texts()
         assert await browser.page.get_by_role("link", name="Older events").count() == 0
-        assert len(older) == 1 + 60 - EVENTS
-        assert not set(first[1 : 1 + EVENTS]) & set(older)
+        assert len(older) == 1 + 60 - MAX_EVENTS_SHOWN
+        assert not set(first[1 : 1 + MAX_EVENTS_SHOWN]) & set(older)
 
 
 @pytest.mark.long
@@ -446,7 +446,7 @@ async def test_a_period_that_was_counted_early_is_counted_again(
 
     monkeypatch.setattr(Queries, "tables", at_next_visit)
     for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
-        monkeypatch.setattr(f"receiver.observe.page.facts.{name}", 0)
+        monkeypatch.setattr(f"receiver.observe.page.data.{name}", 0)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for count in (7, 60):
             await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-VALID_S: Final = 60.0
+TTL_S: Final = 60.0
 
 T = TypeVar("T")
 
 
-class RecentSearches(Generic[T]):
+class EmptySearchCache(Generic[T]):
     """The last answer without findings for each subscription. Threads can share it: at worst, two search at once."""
 
     def __init__(self, has_findings: Callable[[T], bool]) -> None:
@@ -32,5 +32,5 @@ class RecentSearches(Generic[T]):
                 return answer
         answer = await search()
         if not self._has_findings(answer):
-            self._answers[subscription_id] = (now + VALID_S, answer)
+            self._answers[subscription_id] = (now + TTL_S, answer)
         return answer

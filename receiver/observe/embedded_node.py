@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
     from receiver.settings import Settings
 
-ANSWER_S: Final = EXCHANGE_S - 0.5
+TIMEOUT_S: Final = EXCHANGE_S - 0.5
 """Long enough for the node to give up on a silent database, and short enough to still answer the visitor."""
 
 _CHUNK_BYTES: Final = 64 * 1024
 
 
-class NodeReader:
+class EmbeddedNodeClient:
     """Asks with the node's token. The methods return None if the node does not answer, and are safe to cancel.
 
     While the node is started again, a request waits for it, because this process keeps its socket open.
@@ -35,11 +35,11 @@ class NodeReader:
 
     async def page(self, path: str, query: Mapping[str, str], within_s: float | None = None) -> Page | None:
         """Return a web page. `path` has no slash at its beginning."""
-        return await self._get(f"{PAGE_PATH}{path}?{urlencode(query)}", within_s or ANSWER_S)
+        return await self._get(f"{PAGE_PATH}{path}?{urlencode(query)}", within_s or TIMEOUT_S)
 
     async def metrics(self) -> bytes | None:
         """Return the metrics as text, without those that every process has."""
-        answer = await self._get(METRICS_PATH, ANSWER_S)
+        answer = await self._get(METRICS_PATH, TIMEOUT_S)
         return answer.body if answer is not None and answer.status is HTTPStatus.OK else None
 
     async def _get(self, target: str, within_s: float) -> Page | None:
@@ -51,14 +51,14 @@ class NodeReader:
                 reader, writer = await asyncio.open_connection(self._url.hostname, self._url.port)
                 try:
                     writer.write(request)
-                    return await _read_answer(http, reader)
+                    return await _read_response(http, reader)
                 finally:
                     writer.transport.abort()
         except (OSError, h11.RemoteProtocolError):  # a TimeoutError is an OSError
             return None
 
 
-async def _read_answer(http: h11.Connection, reader: asyncio.StreamReader) -> Page:
+async def _read_response(http: h11.Connection, reader: asyncio.StreamReader) -> Page:
     """Raises h11.RemoteProtocolError if the connection ends before the answer does."""
     status, content_type, body = HTTPStatus.BAD_GATEWAY, "text/plain", bytearray()
     while not isinstance(event := http.next_event(), h11.EndOfMessage):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 HELD: Final = "held"
 """The cause of a task that waits for another one, which has not succeeded."""
-FATES: Final = {
+MEMBER_STATE_PHRASES: Final = {
     FAILED: "has failed",
     "CANCELLED": "was cancelled",
     "NEEDS_REVIEW": "needs a review",
@@ -49,8 +49,8 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
             section="ReceiverOutboxWaits",
             urgent=True,
         )
-    yield from map(_held, flows.held[:NAMED])
-    if more := _more(flows.held):
+    yield from map(_held_task_problem, flows.held[:NAMED])
+    if more := _format_unlisted_count(flows.held):
         yield Problem(
             source="outbox",
             title=f"Further tasks are held: {more}",
@@ -61,15 +61,15 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
             urgent=True,
         )
     if flows.lost:
-        yield _lost(flows.lost)
+        yield _lost_chords_problem(flows.lost)
 
 
-def _held(flow: Flow) -> Problem:
+def _held_task_problem(flow: Flow) -> Problem:
     key = shell_arguments(flow.join.key or "")
-    repair, command = _repair_of(flow.held_by[0]) if flow.held_by else ("To start it:", None)
+    repair, command = _advise_on_member(flow.held_by[0]) if flow.held_by else ("To start it:", None)
     return Problem(
         source="outbox",
-        title=f"The task {flow.join.key} ({flow.name}) is held, because {held_by(flow)}",
+        title=f"The task {flow.join.key} ({flow.name}) is held, because {describe_blocking_members(flow)}",
         advice=f"It starts when the tasks that it waits for have {'ended' if flow.join.any_end else 'succeeded'}."
         f" `receiver outbox retry {key}` starts it without them, and `receiver outbox discard {key}` gives it up."
         f" {repair}",
@@ -80,7 +80,7 @@ def _held(flow: Flow) -> Problem:
     )
 
 
-def _repair_of(member: FlowMember) -> tuple[str, str | None]:
+def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
     """Return the advice for a member and its command, or None if no command can bring the member back."""
     if member.state == "REFUSED":
         command = f"receiver outbox retry {shell_arguments(member.id)}"
@@ -98,9 +98,9 @@ def _repair_of(member: FlowMember) -> tuple[str, str | None]:
     return f"To repeat {member.id}, unless that is under way:", command
 
 
-def _lost(chords: Sequence[Flow]) -> Problem:
+def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
     named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:NAMED]]
-    more = f", and {_more(chords)} more" if _more(chords) else ""
+    more = f", and {_format_unlisted_count(chords)} more" if _format_unlisted_count(chords) else ""
     return Problem(
         source="outbox",
         title="A chord's callback is lost" if len(chords) == 1 else f"The callbacks of {len(chords):,} chords are lost",
@@ -113,19 +113,19 @@ def _lost(chords: Sequence[Flow]) -> Problem:
     )
 
 
-def failed_chords(flows: FlowOverview) -> list[str]:
+def describe_failed_chords(flows: FlowOverview) -> list[str]:
     """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
     notes = [
-        f"The chord {one.chord} has failed, because {held_by(one)}. Its callback {one.name} ({one.callback_id}) runs"
-        f" when all members have succeeded. {_repair_of_chord(one)}"
+        f"The chord {one.chord} has failed, because {describe_blocking_members(one)}. Its callback {one.name} ({one.callback_id}) runs"
+        f" when all members have succeeded. {_advise_on_chord(one)}"
         for one in flows.failed[:NAMED]
     ]
-    if more := _more(flows.failed):
+    if more := _format_unlisted_count(flows.failed):
         notes.append(f"Further chords have failed: {more}. To see them, run: receiver outbox list")
     return notes
 
 
-def _repair_of_chord(chord: Flow) -> str:
+def _advise_on_chord(chord: Flow) -> str:
     if any(one.is_cancelled for one in chord.held_by):
         return (
             "A member that was revoked or has expired cannot run again, so send a new chord. To give this one up, run:"
@@ -142,15 +142,15 @@ def _repair_of_chord(chord: Flow) -> str:
     return " ".join(advice)
 
 
-def held_by(flow: Flow) -> str:
+def describe_blocking_members(flow: Flow) -> str:
     """Name the first members that hold a flow, each with its fate."""
     join = flow.join
-    named = ", ".join(f"{one.id} {FATES[one.state]}" for one in flow.held_by)
+    named = ", ".join(f"{one.id} {MEMBER_STATE_PHRASES[one.state]}" for one in flow.held_by)
     more = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
     return named + (f", and {more:,} more have not succeeded" if more > 0 else "")
 
 
-def members_done(flow: Flow) -> str:
+def describe_completed_members(flow: Flow) -> str:
     """Say how many of its members a flow no longer waits for."""
     join = flow.join
     ended = join.succeeded + (join.failed if join.any_end else 0)
@@ -160,11 +160,11 @@ def members_done(flow: Flow) -> str:
     return f"{ended:,} members have {verb}" if ended else "its progress is not known yet"
 
 
-def progress_of(flow: Flow) -> str:
+def describe_progress(flow: Flow) -> str:
     """Say in one line how far a flow has come. Members are named if they were read."""
-    join, parts = flow.join, [members_done(flow)]
+    join, parts = flow.join, [describe_completed_members(flow)]
     if flow.held_by and flow.state != "lost":
-        parts.append(held_by(flow))
+        parts.append(describe_blocking_members(flow))
     if flow.pending:
         parts.append(f"among those to come: {', '.join(one.id for one in flow.pending)}")
     about = f"the chord {flow.chord}" if flow.chord else "a chord" if join.is_chord else "it"
@@ -173,7 +173,7 @@ def progress_of(flow: Flow) -> str:
     return f"{about}{callback} {state}: {'; '.join(parts)}"
 
 
-def fields_of(flow: Flow) -> dict[str, Any]:
+def flow_status_fields(flow: Flow) -> dict[str, Any]:
     """Return a flow as JSON has it. What is not known is left out."""
     fields = {
         "state": flow.state,
@@ -188,7 +188,7 @@ def fields_of(flow: Flow) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _more(flows: Sequence[Flow]) -> str:
+def _format_unlisted_count(flows: Sequence[Flow]) -> str:
     """Return the number of flows that are not named, or an empty text."""
     return f"{'at least ' if len(flows) >= MOST else ''}{len(flows) - NAMED:,}" if len(flows) > NAMED else ""
 

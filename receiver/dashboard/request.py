@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Visit:
+class PageRequest:
     """A request of somebody who may look. The server has checked the `csrf` field of a POST.
 
     `path` is relative to the first page, and `fields` has the query and the form. `csrf` is the name and the value of
-    the field that each form must send. `refusal` tells a person without `may_change` why there are no buttons.
-    `machinery` has further pages of the same server, as titles by their links. Each change is added to `record`.
+    the field that each form must send. `read_only_reason` tells a person without `may_change` why there are no buttons.
+    `machinery` has further pages of the same server, as titles by their links. Each change is added to `change_log`.
     Times are shown in `zone`.
     """
 
@@ -29,11 +29,11 @@ class Visit:
     is_post: bool = False
     user: str = ""
     may_change: bool = False
-    refusal: str = ""
+    read_only_reason: str = ""
     csrf: tuple[str, str] = field(default=("", ""), repr=False)
     machinery: Mapping[str, str] = field(default_factory=dict)
     zone: tzinfo = UTC
-    record: list[str] = field(default_factory=list)
+    change_log: list[str] = field(default_factory=list)
 
 
 class Connections(NamedTuple):

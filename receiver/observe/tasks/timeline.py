@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.quarantine.rows import QuarantineEntry
 
-_ENDS: Final = {
+_OUTCOME_TEXTS: Final = {
     "SUCCEEDED": "Succeeded",
     "FAILED": "Failed",
     "NEEDS_REVIEW": "Ended with an unknown effect",
@@ -28,17 +28,17 @@ _ENDS: Final = {
     "RETRIED": "Asked for a retry",
     "REQUEUED": "Asked to be requeued",
 }
-_EARLY_ENDS: Final = {
+_INTERRUPTION_TEXTS: Final = {
     "CELERY_RATE_LIMITED": "Put off by its rate limit",
     "LEASE_EXPIRED": "Lost with its worker",
     "UNSTARTED": "Given to a worker that did not start it",
     "UNKNOWN": "Ended with an unknown effect",
 }
-_GAVE_WAY: Final = "Paused between two steps, because its worker was stopping"
-_DECISIONS: Final = {"task.retry": "Retried", "task.cancel": "Told to stop", "task.resolve": "Resolved"}
+_PAUSED_FOR_SHUTDOWN: Final = "Paused between two steps, because its worker was stopping"
+_DECISION_TEXTS: Final = {"task.retry": "Retried", "task.cancel": "Told to stop", "task.resolve": "Resolved"}
 
 
-class Step(NamedTuple):
+class TimelineEntry(NamedTuple):
     """Something that has happened to a task. `who` is a worker or a person, if that is known."""
 
     at: datetime
@@ -47,70 +47,76 @@ class Step(NamedTuple):
     who: str = ""
 
 
-def steps_of(
+def orbit_timeline(
     runs: Sequence[TaskSummary], attempts: Sequence[AttemptRecord], audits: Mapping[str, Sequence[AuditEntry]]
-) -> list[Step]:
+) -> list[TimelineEntry]:
     """Return what Orbit knows. `attempts` are those of the last run, and `audits` are by run."""
     # Where a person has ended a run, that decision stands for its end.
-    ended = [one for one in runs if one.state in OVER and not any(map(_is_end, audits.get(one.task_id, ())))]
+    ended = [one for one in runs if one.state in OVER and not any(map(_ends_run, audits.get(one.task_id, ())))]
     return [
-        *_of_attempts(attempts, ends_run=bool(runs) and runs[-1] in ended),
-        *(_end(one) for one in ended if not one.uncommitted),
-        *(_decision(one) for entries in audits.values() for one in entries if _is_decision(one)),
+        *_attempt_entries(attempts, ends_run=bool(runs) and runs[-1] in ended),
+        *(_outcome_entry(one) for one in ended if not one.uncommitted),
+        *(_decision_entry(one) for entries in audits.values() for one in entries if _is_operator_decision(one)),
     ]
 
 
-def steps_of_result(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[Step]:
+def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[TimelineEntry]:
     """Return the tries to commit a result or an `exactly_once` body. Only the first and the last failure are kept."""
     steps = []
     if refusal is not None:
-        steps.append(Step(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
+        steps.append(TimelineEntry(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
         if refusal.times_seen > 1:
-            steps.append(Step(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause))
+            steps.append(
+                TimelineEntry(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause)
+            )
     if stored_at is not None:
-        steps.append(Step(stored_at, "Committed"))
+        steps.append(TimelineEntry(stored_at, "Committed"))
     return [one._replace(at=one.at.replace(tzinfo=UTC)) for one in steps]
 
 
-def _is_decision(entry: AuditEntry) -> bool:
+def _is_operator_decision(entry: AuditEntry) -> bool:
     """A worker cancels its own run to report Celery's retry or a revocation, which is nobody's decision."""
     if entry.action == "task.cancel":
-        return _is_end(entry) or "by" in json.loads(bytes(entry.details))
-    return entry.action in _DECISIONS
+        return _ends_run(entry) or "by" in json.loads(bytes(entry.details))
+    return entry.action in _DECISION_TEXTS
 
 
-def _is_end(entry: AuditEntry) -> bool:
+def _ends_run(entry: AuditEntry) -> bool:
     return entry.action == "task.resolve" or json.loads(bytes(entry.details)).get("state") == "CANCELLED"
 
 
-def _end(run: TaskSummary) -> Step:
+def _outcome_entry(run: TaskSummary) -> TimelineEntry:
     status = status_of(run.state, run.error_code or run.cause, run.uncommitted)
     if run.cause == "CELERY_REQUEUED":  # after the task's own Reject, the cause is that exception
-        return Step(_time(run.updated_at), _GAVE_WAY, "", run.worker or "")
+        return TimelineEntry(_time(run.updated_at), _PAUSED_FOR_SHUTDOWN, "", run.worker or "")
     is_telling = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
-    return Step(_time(run.updated_at), _ENDS.get(status, status), (is_telling and run.cause) or "", run.worker or "")
+    return TimelineEntry(
+        _time(run.updated_at), _OUTCOME_TEXTS.get(status, status), (is_telling and run.cause) or "", run.worker or ""
+    )
 
 
-def _of_attempts(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[Step]:
+def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[TimelineEntry]:
     for one in attempts:
         if one.started_at:
-            yield Step(_time(one.started_at), "Taken by a worker", "", one.worker or "")
+            yield TimelineEntry(_time(one.started_at), "Taken by a worker", "", one.worker or "")
         if one.ended_at and not (ends_run and one is attempts[-1]):
-            what = _EARLY_ENDS.get(one.error_code or "") or _EARLY_ENDS.get(one.outcome or "")
+            what = _INTERRUPTION_TEXTS.get(one.error_code or "") or _INTERRUPTION_TEXTS.get(one.outcome or "")
             if (one.outcome, one.error_code) == ("FAILED", "WORKER_STOPPED"):  # an interrupted one is UNKNOWN
-                what = _GAVE_WAY
-            yield Step(_time(one.ended_at), what or "Failed", "" if what else one.error_code or "", one.worker or "")
+                what = _PAUSED_FOR_SHUTDOWN
+            yield TimelineEntry(
+                _time(one.ended_at), what or "Failed", "" if what else one.error_code or "", one.worker or ""
+            )
 
 
-def _decision(entry: AuditEntry) -> Step:
+def _decision_entry(entry: AuditEntry) -> TimelineEntry:
     details = json.loads(bytes(entry.details))
     evidence = json.loads(bytes(entry.evidence), parse_int=str) if entry.evidence else ""
-    what = _DECISIONS[entry.action]
+    what = _DECISION_TEXTS[entry.action]
     if outcome := details.get("outcome"):
         what = f"{what} as {outcome.lower()}"
-    elif _is_end(entry):
+    elif _ends_run(entry):
         what = "Cancelled"
-    return Step(_time(entry.at), what, str(evidence), details.get("by") or "a command or a program")
+    return TimelineEntry(_time(entry.at), what, str(evidence), details.get("by") or "a command or a program")
 
 
 def _time(text: str) -> datetime:

@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 
     from receiver.records.outbox.rows import Listed, Summary
 
-_ANNOUNCE: Final = (
+_ANNOUNCEMENT_HINT: Final = (
     " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"
     " the second kind."
 )
 
 
-def _tasks(count: int) -> str:
+def _format_task_count(count: int) -> str:
     return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
 
 
-def _named(tasks: Listed) -> str:
+def _format_task_names(tasks: Listed) -> str:
     more = len(tasks.keys) - len(tasks.named)
     return ", ".join(tasks.named) + (f", and {more:,} more" if more else "")
 
@@ -34,7 +34,7 @@ def lost_tasks_problem(tasks: Listed) -> Problem:
     return Problem(
         source="outbox",
         title=f"Submitted tasks are missing in Orbit: at least {len(tasks.keys):,}",
-        advice=f"Orbit has confirmed these, and they have no stored result: {_named(tasks)}. Its database went back to"
+        advice=f"Orbit has confirmed these, and they have no stored result: {_format_task_names(tasks)}. Its database went back to"
         " an earlier state, so follow the steps for that in docs/separate.md. `receiver verify --platform` names all"
         " such tasks. One that a worker had already begun runs a second time when you send them again with:",
         command="receiver outbox resubmit",
@@ -42,12 +42,12 @@ def lost_tasks_problem(tasks: Listed) -> Problem:
     )
 
 
-def _replayed(outbox: Summary) -> Iterator[Problem]:
+def _replay_problems(outbox: Summary) -> Iterator[Problem]:
     """Yield the problems of tasks that result functions have submitted in a replay."""
     if outbox.unchecked:
         yield Problem(
             source="outbox",
-            title=f"A replay has not compared {_tasks(outbox.unchecked).lower()} with Orbit yet",
+            title=f"A replay has not compared {_format_task_count(outbox.unchecked).lower()} with Orbit yet",
             advice="It does so at its end. If no replay is running, run this with the settings of their queue:",
             command="receiver replay --missing",
             section="ReceiverOutboxRefused",
@@ -56,11 +56,11 @@ def _replayed(outbox: Summary) -> Iterator[Problem]:
     if outbox.held.keys:
         yield Problem(
             source="outbox",
-            title=f"A replay has made {_tasks(len(outbox.held.keys)).lower()} that Orbit is not known to have",
-            advice=f"These wait for you: {_named(outbox.held)}. Either the same work has run under another key, because"
+            title=f"A replay has made {_format_task_count(len(outbox.held.keys)).lower()} that Orbit is not known to have",
+            advice=f"These wait for you: {_format_task_names(outbox.held)}. Either the same work has run under another key, because"
             " the results first committed in another order. Then give it up with `receiver outbox discard KEY`. Or the"
             " restore has lost the task before it was sent, and it must still run."
-            f"{_ANNOUNCE if any('celery.announce' in one for one in outbox.held.named) else ''}"
+            f"{_ANNOUNCEMENT_HINT if any('celery.announce' in one for one in outbox.held.named) else ''}"
             " `receiver outbox list` has the result that has made each. To send all:",
             command="receiver outbox retry --all",
             section="ReceiverOutboxRefused",
@@ -69,8 +69,8 @@ def _replayed(outbox: Summary) -> Iterator[Problem]:
     if outbox.changed.keys:
         yield Problem(
             source="outbox",
-            title=f"A replay has given {_tasks(len(outbox.changed.keys)).lower()} other arguments than Orbit has",
-            advice=f"These do not run again: {_named(outbox.changed)}. Their results, and the later steps of a chain,"
+            title=f"A replay has given {_format_task_count(len(outbox.changed.keys)).lower()} other arguments than Orbit has",
+            advice=f"These do not run again: {_format_task_names(outbox.changed)}. Their results, and the later steps of a chain,"
             " are for the first arguments. If those have AUTO_INCREMENT numbers, they may now mean other rows."
             " `receiver status --json` has the keys, and `orbit task show --key KEY` the first arguments. When you have"
             " checked your rows, run:",
@@ -84,11 +84,11 @@ def outbox_problems(outbox: Summary | None, *, late_s: float) -> Iterator[Proble
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
     if outbox is None:
         return
-    yield from _replayed(outbox)
+    yield from _replay_problems(outbox)
     if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
         yield Problem(
             source="outbox",
-            title=f"{_tasks(refused)} cannot be submitted",
+            title=f"{_format_task_count(refused)} cannot be submitted",
             advice="Such a task is set aside until you retry or discard it. The list has the reason:",
             tasks="outbox",
             command="receiver outbox list",
@@ -106,7 +106,7 @@ def outbox_problems(outbox: Summary | None, *, late_s: float) -> Iterator[Proble
             advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
         yield Problem(
             source="outbox",
-            title=f"{_tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
+            title=f"{_format_task_count(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
             advice=f"{advice} Nothing is lost. To see the tasks:",
             command="receiver outbox list",
             section="ReceiverOutboxWaits",

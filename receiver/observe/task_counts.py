@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from orbit.protocol.http.due import DueTasks
     from orbit.sdk import TaskCauses
 
-UNKNOWN: Final = "(unknown)"
+UNKNOWN_QUEUE: Final = "(unknown)"
 """Stands for the tasks that this app does not define, which more of its workers would not take either."""
-ANSWER_S: Final = 2.0
+TIMEOUT_S: Final = 2.0
 
-NOT_STARTED: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
+NOT_STARTED_CAUSES: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
 """The causes of a task that has failed for lack of a worker: none came in time, or it ended before the call."""
 
 
@@ -31,14 +31,14 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
     if not isinstance(handler, App):
         return None
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             due = await client.count_due_tasks()
-        return by_queue_name(due, dict.fromkeys(handler.handlers) | handler.queues_by_capability())
+        return count_by_queue_name(due, dict.fromkeys(handler.handlers) | handler.queues_by_capability())
     except (OrbitError, TimeoutError):
         return None
 
 
-def by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
+def count_by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
     """Add up the counts. An empty queue has 0, so that an autoscaler can tell it from a missing answer.
 
     A task whose queue is None, such as the notice of a revocation, is for any worker, and is not counted.
@@ -48,31 +48,31 @@ def by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dic
         capability = Capability(
             handler=kind.handler, handler_version=kind.handler_version, payload_version=kind.payload_version
         )
-        name = queues.get(capability, UNKNOWN)
+        name = queues.get(capability, UNKNOWN_QUEUE)
         if name is not None:
             counts[name] = counts.get(name, 0) + kind.count
     return counts
 
 
-class Reviews(NamedTuple):
+class ReviewCount(NamedTuple):
     """The number of tasks that need review and that no retry has replaced. If it is `capped`, there can be more."""
 
-    open: int
-    capped: bool
+    tasks: int
+    is_capped: bool
 
 
-class Unstarted(NamedTuple):
+class UnstartedCount(NamedTuple):
     """The same for the tasks that have failed while they waited for a start. `command` repeats them."""
 
-    open: int
-    capped: bool
+    tasks: int
+    is_capped: bool
     command: str
 
 
-async def count_reviews(client: OrbitClient, within_s: float) -> Reviews | None:
+async def count_reviews(client: OrbitClient, within_s: float) -> ReviewCount | None:
     """Count the tasks that need review, or return None as `read_causes` does. Safe to cancel."""
     counted = await read_causes(client, within_s)
-    return None if counted is None else reviews_in(counted)
+    return None if counted is None else sum_reviews(counted)
 
 
 async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None:
@@ -98,16 +98,18 @@ async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
     return any(one.paused for one in queues if one.queue_id == client.credentials.queue_id)
 
 
-def reviews_in(counted: TaskCauses) -> Reviews:
+def sum_reviews(counted: TaskCauses) -> ReviewCount:
     """Add up the tasks that need review."""
     number = sum(one.open for one in counted.causes if one.state is TaskState.NEEDS_REVIEW)
-    return Reviews(number, TaskState.NEEDS_REVIEW in counted.incomplete)
+    return ReviewCount(number, TaskState.NEEDS_REVIEW in counted.incomplete)
 
 
-def unstarted_in(counted: TaskCauses) -> Unstarted:
+def sum_unstarted(counted: TaskCauses) -> UnstartedCount:
     """Add up the tasks that have failed while they waited for a start."""
-    groups = [one for one in counted.causes if one.state is TaskState.FAILED and one.cause in NOT_STARTED and one.open]
+    groups = [
+        one for one in counted.causes if one.state is TaskState.FAILED and one.cause in NOT_STARTED_CAUSES and one.open
+    ]
     causes = " ".join(f"--cause {cause}" for cause in sorted({one.cause for one in groups}))
     # A retry that has expired too is counted, so the command must not skip it.
     command = f"orbit task retry --all --again --state FAILED --exact {causes}"
-    return Unstarted(sum(one.open for one in groups), TaskState.FAILED in counted.incomplete, command)
+    return UnstartedCount(sum(one.open for one in groups), TaskState.FAILED in counted.incomplete, command)

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from orbit.sdk import Capability
-from receiver.observe.waiting import UNKNOWN, by_queue_name
+from receiver.observe.task_counts import UNKNOWN_QUEUE, count_by_queue_name
 
 VERSIONS = {"handler_version": "v1", "payload_version": "v1"}
 
@@ -11,4 +11,4 @@ VERSIONS = {"handler_version": "v1", "payload_version": "v1"}
 def test_a_task_for_any_worker_is_neither_in_a_queue_nor_unknown():
     queues = {Capability(handler="send", **VERSIONS): "mail", Capability(handler="notice", **VERSIONS): None}
     kinds = [SimpleNamespace(handler=name, count=1, **VERSIONS) for name in ("send", "notice", "deleted")]
-    assert by_queue_name(SimpleNamespace(kinds=kinds), queues) == {"mail": 1, UNKNOWN: 1}
+    assert count_by_queue_name(SimpleNamespace(kinds=kinds), queues) == {"mail": 1, UNKNOWN_QUEUE: 1}

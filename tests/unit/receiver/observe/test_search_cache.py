@@ -1,10 +1,10 @@
 """A page repeats a slow search at once if it has found something, and otherwise after a while."""
 
-from receiver.observe import recent
+from receiver.observe import search_cache
 
 
 async def test_only_an_answer_without_findings_is_reused_and_only_for_a_while(monkeypatch):
-    searches = recent.RecentSearches(has_findings=bool)
+    searches = search_cache.EmptySearchCache(has_findings=bool)
 
     async def answer(subscription_id, findings):
         async def search():
@@ -17,6 +17,6 @@ async def test_only_an_answer_without_findings_is_reused_and_only_for_a_while(mo
     assert await answer("shop", ["stalled"]) == []
     assert await answer("billing", ["stalled"]) == ["stalled"]
 
-    monkeypatch.setattr(recent, "VALID_S", 0)
+    monkeypatch.setattr(search_cache, "TTL_S", 0)
     assert await answer("billing", []) == []
     assert await answer("billing", ["stalled"]) == ["stalled"]
