@@ -58,7 +58,7 @@ class Kind(StrEnum):
     """The transaction may or may not be in the database."""
 
     @property
-    def passes(self) -> bool:
+    def is_transient(self) -> bool:
         """Return whether the same transaction may succeed later without any change."""
         return self in {Kind.RETRY, Kind.RECONNECT, Kind.BACK_OFF}
 
@@ -256,7 +256,7 @@ def classify_application(errno: int | None, *, oceanbase: bool = True) -> Kind:
     """
     known = errno is None or errno in _WORKING
     kind = classify(Stage.WORKING, errno, oceanbase=oceanbase) if known else Kind.DATA
-    return kind if kind.passes and errno not in _OWN_LIMITS else Kind.DATA
+    return kind if kind.is_transient and errno not in _OWN_LIMITS else Kind.DATA
 
 
 def means_outage(errno: int | None) -> bool:

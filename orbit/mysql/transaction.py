@@ -58,7 +58,7 @@ class Answer(NamedTuple):
     rowcount: int
 
 
-Asked: TypeAlias = tuple[Source, Mapping[str, Parameter]]
+BoundStatement: TypeAlias = tuple[Source, Mapping[str, Parameter]]
 """A statement and its parameters."""
 
 
@@ -68,7 +68,7 @@ class Precondition(NamedTuple):
     `objection` gets its rows, or None if one of its tables is missing. It returns why the transaction may not, or None.
     """
 
-    query: Asked
+    query: BoundStatement
     objection: Callable[[list[tuple[Any, ...]] | None], str | None]
 
 
@@ -159,7 +159,7 @@ class Transaction:
         self.rolled_back = self._ended = True
         return rows
 
-    async def together(self, *asked: Asked, duplicate_ok: bool = False) -> list[Answer]:
+    async def together(self, *asked: BoundStatement, duplicate_ok: bool = False) -> list[Answer]:
         """Run several statements in order: as one text in one round trip where possible, else one after the other.
 
         Use this for statements that do not need each other's answers. If one fails, the next ones do not run. Raises
@@ -218,7 +218,7 @@ class Transaction:
             self._connection.drop()
             unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
             self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
-        elif classify_application(errno, oceanbase=self.is_oceanbase).passes:
+        elif classify_application(errno, oceanbase=self.is_oceanbase).is_transient:
             self._doomed_by(error, duplicate_ok=False)
         else:
             # An error packet does not say whether the transaction is still open. The next OK packet does.

@@ -68,7 +68,7 @@ async def _follow(settings: Settings, lines: int, out: Printer) -> None:
             try:
                 events, missed = await source.poll(lines)
             except NotCommitted as error:
-                if not error.kind.passes:
+                if not error.kind.is_transient:
                     raise
                 if not away:
                     say(f"{error}; trying again")

@@ -101,7 +101,7 @@ async def _outage_of_database(dsn: DSN) -> str | None:
         async with Lane(dsn, name="receiver-wait") as lane:
             await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_S)
     except DatabaseError as error:
-        if not error.kind.passes:
+        if not error.kind.is_transient:
             raise
         return explain_error(error)
     return None

@@ -26,7 +26,7 @@ from receiver.records.results.statements import WRITE_OUTCOMES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set
 
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.protocol.events.event import Event
     from receiver.flows.outcome import OutboxStep, TaskOutcome
 
@@ -92,7 +92,7 @@ class _Conclusion:
         closed = {chord_join_id(one) for _, end in ends for one in end.closed}
         begun = {chord_join_id(one.id) for _, end in ends for one in end.chords}
         of_chords = await self._chords_to_lock(ends, reports.keys(), closed)
-        creation: list[Asked] = [(changes.create_statement(of_chords, queue_id), {})] if of_chords else []
+        creation: list[BoundStatement] = [(changes.create_statement(of_chords, queue_id), {})] if of_chords else []
         # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
         answers = await self._tx.together(
             *_states_of(ends),
@@ -124,7 +124,7 @@ class _Conclusion:
             needed.update(Join._make(row).id for row in await self._tx.fetch(lookups.BY_ID, {"ids": sorted(others)}))
         return needed
 
-    async def _read_keys(self, queue_id: str) -> tuple[dict[str, dict[str, joins.MemberUpdate]], list[Asked]]:
+    async def _read_keys(self, queue_id: str) -> tuple[dict[str, dict[str, joins.MemberUpdate]], list[BoundStatement]]:
         """Return the reports for the joins that wait for these events, and what lets their keys' rows name them."""
         events: dict[str, Event] = {}
         for event in self.keyed:
@@ -145,12 +145,12 @@ class _Conclusion:
         return reports, [_follow(key, events[key]) for key in sorted(followed)]
 
 
-def _follow(key: str, event: Event) -> Asked:
+def _follow(key: str, event: Event) -> BoundStatement:
     about = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.FOLLOW, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
 
-def _states_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[Asked]:
+def _states_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
     """Yield the statements for the rows of the result backend, with the rows in the order of their keys."""
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, end in ends:
@@ -167,7 +167,7 @@ def _states_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[Asked]:
         yield WRITE_OUTCOMES[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
 
 
-def _steps_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[Asked]:
+def _steps_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
     """Yield the statements for the chords that begin and the tasks that follow, with the rows in that order too."""
     begun, steps = [], []
     for event, end in ends:

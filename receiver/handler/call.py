@@ -153,7 +153,7 @@ class Handler:
             await call.dbapi.undo()
             moved.update([call.misplaced])
         database = transaction.failure
-        if database is not None and database.kind.passes and database.reason != CANCELLED:
+        if database is not None and database.kind.is_transient and database.reason != CANCELLED:
             raise database
         for failure in (raised, caught, database):
             if failure is not None:

@@ -259,7 +259,7 @@ class HandlerCalls:
         Return false if the database or the network was at fault, and not the handler.
         """
         failure = None if self._transaction is None else self._transaction.failure
-        if failure is None or failure.errno is not None or not failure.kind.passes:
+        if failure is None or failure.errno is not None or not failure.kind.is_transient:
             return True
         try:
             return await lane.read(self._end_session, budget_s=ANSWER_S)

@@ -63,7 +63,7 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
             await lanes.run(partial(_write_mistakes, scope, values), budget_s=state.CALL_S)
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
-            if isinstance(error, NotCommitted) and not error.kind.passes:
+            if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 unwritten.clear()  # the log has them, and the start has warned that the table cannot be used
         await asyncio.sleep(WRITE_INTERVAL_S)
 

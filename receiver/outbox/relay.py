@@ -149,7 +149,7 @@ class Relay:
                 await self.activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
-            if isinstance(error, NotCommitted) and not error.kind.passes:
+            if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._report(f"the table receiver_outbox cannot be used: {error}")
                 await asyncio.sleep(LONGEST_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311
@@ -258,7 +258,7 @@ class Relay:
             while not self._draining.is_set() and await check_blocked():
                 self.activity.note()
         except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
-            if isinstance(error, NotCommitted) and not error.kind.passes:
+            if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._report(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
                 await asyncio.sleep(LONGEST_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311

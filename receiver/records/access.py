@@ -101,7 +101,7 @@ async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float 
         try:
             return await call()
         except (NotCommitted, CommitUnconfirmed) as error:
-            if not (idempotent if isinstance(error, CommitUnconfirmed) else error.kind.passes):
+            if not (idempotent if isinstance(error, CommitUnconfirmed) else error.kind.is_transient):
                 raise
         await asyncio.sleep(pause_s)
     return await call()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
 
 CALL_S: Final = 5.0
 FEW: Final = 10_000
@@ -144,7 +144,7 @@ class Queries:
 
     async def stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
         """Count the events that were stored in each period, up to a million. Raises TooLarge."""
-        asked: list[Asked] = [
+        asked: list[BoundStatement] = [
             (event_sql.STORED, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
         ]
         with _too_large():

@@ -86,7 +86,7 @@ class Dialer:
                     return connection
                 connection.drop()
                 return await self.dial(deadline)
-        raise next((failure for failure in failures if failure.kind.passes), failures[0])
+        raise next((failure for failure in failures if failure.kind.is_transient), failures[0])
 
     async def is_on_primary(self, connection: Connection, deadline: float) -> bool:
         """Ask an open connection whether its server still takes writes. A failure or a cancellation closes it."""

@@ -12,9 +12,9 @@ from orbit.sandbox.errors import NoMySQL, SandboxError
 from orbit.sandbox.mysql import conda, container, debian, mysqld
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import MySQLServer, connect_existing, read_version
+from orbit.sandbox.mysql.sources import DSN_VARIABLE, VERSION_VARIABLE, Finding, ServerSource, plan, report
 from orbit.sandbox.mysql.systems import helpful_command, system_names
 from orbit.sandbox.mysql.versions import DEFAULT_SERIES, parse_version, version_to_download
-from orbit.sandbox.mysql.ways import DSN_VARIABLE, VERSION_VARIABLE, Finding, Way, plan, report
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -38,7 +38,7 @@ def mysql_server(
     """
     obtain = _Obtain(environ, on_progress, data)
     if data is not None and "way" in data.kept:
-        way = Way[data.kept["way"]]
+        way = ServerSource[data.kept["way"]]
         try:
             server = obtain.by(way)
         except SandboxError as error:
@@ -60,7 +60,7 @@ def mysql_server(
             return server
     # Installing something does not repair a wrong DSN. The command for a Linux installs Docker, which `data` rules out.
     names = [name for name in system_names() if data is None or name == "darwin"]
-    raise NoMySQL(report(said, None if Way.ENVIRONMENT in chosen.candidates else helpful_command(names)))
+    raise NoMySQL(report(said, None if ServerSource.ENVIRONMENT in chosen.candidates else helpful_command(names)))
 
 
 class _Obtain:
@@ -82,26 +82,26 @@ class _Obtain:
         except ValueError as error:
             raise SandboxError(f"{VERSION_VARIABLE} is {self._version}, but {error}") from None
 
-    def findings(self, *, own: bool) -> dict[Way, Finding]:
+    def findings(self, *, own: bool) -> dict[ServerSource, Finding]:
         """Check each way. Starts and downloads nothing."""
         if own:
             looks = {}
         elif self._environ.get(DSN_VARIABLE):
             # No other way is tried then, so there is no need to check the others.
-            return {Way.ENVIRONMENT: Finding(usable=True, says=f"{DSN_VARIABLE} is set")}
+            return {ServerSource.ENVIRONMENT: Finding(usable=True, says=f"{DSN_VARIABLE} is set")}
         else:
-            looks = {Way.ENVIRONMENT: Finding(usable=False, says=f"{DSN_VARIABLE} is not set")}
+            looks = {ServerSource.ENVIRONMENT: Finding(usable=False, says=f"{DSN_VARIABLE} is not set")}
         if self._data is None:
-            looks[Way.DOCKER] = _look(lambda: f"Docker engine {container.engine_version(self._environ)}")
+            looks[ServerSource.DOCKER] = _look(lambda: f"Docker engine {container.engine_version(self._environ)}")
         else:
-            looks[Way.DOCKER] = Finding(usable=False, says="--data does not work with a container")
-        looks[Way.PATH] = _look(lambda: self._path_program().version.text)
-        looks[Way.DEBIAN] = self._look_at_apt()
+            looks[ServerSource.DOCKER] = Finding(usable=False, says="--data does not work with a container")
+        looks[ServerSource.PATH] = _look(lambda: self._path_program().version.text)
+        looks[ServerSource.DEBIAN] = self._look_at_apt()
         downloaded = self._cache.kept(conda.folder_name(self._download))
-        looks[Way.CONDA] = _look(lambda: str(downloaded or conda.client(self._environ)))
+        looks[ServerSource.CONDA] = _look(lambda: str(downloaded or conda.client(self._environ)))
         return looks
 
-    def by(self, way: Way) -> MySQLServer:
+    def by(self, way: ServerSource) -> MySQLServer:
         """Start a server in this way. Raises SandboxError if it does not work."""
         server = self._start(way)
         try:
@@ -116,9 +116,9 @@ class _Obtain:
         if parse_version(text).number[: len(wanted)] != wanted:
             raise SandboxError(f"it is MySQL {text}, but {VERSION_VARIABLE} is {self._version}")
 
-    def _start(self, way: Way) -> MySQLServer:
+    def _start(self, way: ServerSource) -> MySQLServer:
         match way:
-            case Way.ENVIRONMENT:
+            case ServerSource.ENVIRONMENT:
                 if not self._environ.get(DSN_VARIABLE):
                     raise SandboxError(f"{DSN_VARIABLE} is not set")
                 try:
@@ -126,15 +126,15 @@ class _Obtain:
                 except InvalidDSN as error:
                     raise SandboxError(str(error)) from error
                 return connect_existing(dsn, way=way.value)
-            case Way.DOCKER:
+            case ServerSource.DOCKER:
                 image = f"mysql:{self._download}"
                 self._on_progress(f"starting {image} in a container")
                 return _started(way, container.MySQLContainer(image))
-            case Way.PATH:
+            case ServerSource.PATH:
                 program = self._path_program()
-            case Way.DEBIAN:
+            case ServerSource.DEBIAN:
                 program = self._debian_program()
-            case Way.CONDA:
+            case ServerSource.CONDA:
                 program = self._conda_program()
         self._check_version(program.version.text)  # saves the start of a wrong one
         # Another series would refuse the files, or upgrade them with no way back.
@@ -182,7 +182,7 @@ def _look(at: Callable[[], str]) -> Finding:
         return Finding(usable=False, says=str(error))
 
 
-def _started(way: Way, control: Control) -> MySQLServer:
+def _started(way: ServerSource, control: Control) -> MySQLServer:
     version = read_version(control.admin).text
     host, port = control.admin.hosts[0]
     return MySQLServer(

@@ -14,14 +14,14 @@ from orbit.runtime import lease_clock
 from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason, TaskContext
 from orbit.sdk.runner.invocation import Invocation
-from orbit.sdk.runner.outcome import NOT_CALLED, Broke, Code, Word
+from orbit.sdk.runner.outcome import NOT_CALLED, Code, Crashed, Word
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.usercode.functions import close
 from orbit.tracing import Span
 
 TASK_NAME: Final = "orbit-handler"
 
-INTERRUPTED: Final = Broke(Code.HANDLER_RAISED)
+INTERRUPTED: Final = Crashed(Code.HANDLER_RAISED)
 
 _log = logging.getLogger(__name__)
 
@@ -130,7 +130,7 @@ class Call:
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         if self._run.rest is not None:  # cancelled before the first step of what the function had returned
             close(self._run.rest)
-            self._run.end(Broke(Code.HANDLER_CANCELLED))
+            self._run.end(Crashed(Code.HANDLER_CANCELLED))
         elif self.word is None:
             # Cancelled before its first step, or ended by a signal's exception between two of our own lines.
             self._run.end(NOT_CALLED if task.cancelled() else INTERRUPTED)

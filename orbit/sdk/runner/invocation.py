@@ -25,7 +25,7 @@ from orbit.sdk.runner.handlers import (
     WorkerCancelled,
     WorkerFailure,
 )
-from orbit.sdk.runner.outcome import REASONS, Broke, Code, Uncalled, Word, error_of, raised, returned
+from orbit.sdk.runner.outcome import REASONS, Code, Crashed, Uncalled, Word, error_of, raised, returned
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
 from orbit.sdk.usercode.forks import leave_child
@@ -131,7 +131,7 @@ class Invocation:
             self.end(self._returned(value))
         elif was_awaited(value):
             _log.warning("handler %s: returned a coroutine that was awaited before; %s", self._handler, NO_CACHE)
-            self.end(Broke(Code.INVALID_RESULT))
+            self.end(Crashed(Code.INVALID_RESULT))
         else:
             self.rest = value
 
@@ -155,7 +155,7 @@ class Invocation:
 
     def _returned(self, value: object) -> Word:
         word = returned(value, self._limits)
-        if isinstance(word, Broke):
+        if isinstance(word, Crashed):
             self._log_refusal(word)
         return word
 
@@ -165,7 +165,7 @@ class Invocation:
         if self._on_error is not None:
             self._on_error(error)
         word = raised(error, self._limits)
-        if isinstance(word, Broke) and word.exception is not None:
+        if isinstance(word, Crashed) and word.exception is not None:
             (first, *others) = members(error)
             trace = details(error).get("traceback")
             emit(
@@ -182,11 +182,11 @@ class Invocation:
                 # Indented, so that no line of a message looks like a record of the log.
                 exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
             )
-        elif isinstance(word, Broke) and word.code is not Code.HANDLER_CANCELLED:
+        elif isinstance(word, Crashed) and word.code is not Code.HANDLER_CANCELLED:
             self._log_refusal(word)  # of the details of a failure
         return word
 
-    def _log_refusal(self, word: Broke) -> None:
+    def _log_refusal(self, word: Crashed) -> None:
         where = f": {word.part}" if word.part else ""
         _log.warning("handler %s: attempt %s: %s%s", self._handler, self._context.attempt_id, REASONS[word.code], where)
 

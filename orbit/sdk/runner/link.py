@@ -21,7 +21,7 @@ from orbit.protocol.worker.frames import Description
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError, WorkerDisconnected, WorkerError, WorkerProtocolError
 from orbit.sdk.runner.health import Vitals
-from orbit.sdk.runner.rules import AGAIN_MAX_S, DEFECTS_MAX, Asked, Then, after, is_defect
+from orbit.sdk.runner.rules import AGAIN_MAX_S, DEFECTS_MAX, RequestType, Then, after, is_defect
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.session.supervise import SETTLED_S, Timing, supervise, together
 from orbit.sdk.worker.connection import WorkerConnection
@@ -151,7 +151,7 @@ class Link:
 
     async def ask(
         self,
-        asked: Asked,
+        request_type: RequestType,
         operation: Callable[[WorkerConnection], Awaitable[T]],
         *,
         give_up: Callable[[bool], bool],
@@ -163,7 +163,7 @@ class Link:
         been carried out. Before the first such try, it is also called at `until`. Raises PermanentRefusal and
         GaveUp. Cancelling this during a try ends the connection.
         """
-        gate = self._commands if asked in (Asked.START, Asked.FINISH) else self._renewals
+        gate = self._commands if request_type in (RequestType.START, RequestType.FINISH) else self._renewals
         failures, defects, unsure = 0, 0, False
 
         def tired() -> bool:
@@ -184,7 +184,7 @@ class Link:
                     return await operation(connection)
                 except OrbitError as error:
                     defects += is_defect(error)
-                    then = after(asked, error, defects)
+                    then = after(request_type, error, defects)
                     code = error.code if isinstance(error, WorkerError) else type(error).__name__
                     if then is Then.RECONNECT:
                         self._leave(connection, error)
@@ -295,7 +295,7 @@ class Link:
                     lease = await connection.resume(new_id(), known.attempt)
             except OrbitError as error:
                 defects += is_defect(error)
-                then = after(Asked.RESUME, error, defects)
+                then = after(RequestType.RESUME, error, defects)
                 if then is Then.RECONNECT:
                     raise
             else:
@@ -337,7 +337,7 @@ class Link:
                 )
             except WorkerError as error:
                 # If the platform cannot reach its database, the session and the running handlers continue.
-                if after(Asked.RENEW, error) is not Then.UNSURE:
+                if after(RequestType.RENEW, error) is not Then.UNSURE:
                     raise
             else:
                 return

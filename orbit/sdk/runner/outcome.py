@@ -124,7 +124,7 @@ class Withdrew:
 
 
 @dataclass(frozen=True, slots=True)
-class Broke:
+class Crashed:
     """The effect of the handler is unknown.
 
     `exception` is a class name, or the name of the signal that ended a process, and `line` is where that happened.
@@ -145,13 +145,13 @@ class Uncalled:
     at: str | None = None
 
 
-Word: TypeAlias = Returned | Failed | Withdrew | Broke | Uncalled
+Word: TypeAlias = Returned | Failed | Withdrew | Crashed | Uncalled
 """What a handler that has ended says, or why it never began."""
 
 NOT_CALLED: Final = Uncalled(Code.HANDLER_NOT_CALLED)
 
 _SAYS: Final[Mapping[type, Outcome]] = MappingProxyType(
-    {Returned: Outcome.SUCCEEDED, Failed: Outcome.FAILED, Withdrew: Outcome.CANCELLED, Broke: Outcome.UNKNOWN}
+    {Returned: Outcome.SUCCEEDED, Failed: Outcome.FAILED, Withdrew: Outcome.CANCELLED, Crashed: Outcome.UNKNOWN}
 )
 
 
@@ -171,7 +171,7 @@ def error_of(word: Word) -> str | None:
     match word:
         case Returned():
             return None
-        case Broke(exception=str() as exception):
+        case Crashed(exception=str() as exception):
             return exception
         case _:
             return str(word.code)
@@ -185,8 +185,8 @@ def returned(value: object, limits: Limits) -> Word:
         return _refused(error)
 
 
-def _refused(error: Unfit | TooLarge) -> Broke:
-    return Broke(Code.INVALID_RESULT, part=error.part) if isinstance(error, Unfit) else Broke(Code.RESULT_TOO_LARGE)
+def _refused(error: Unfit | TooLarge) -> Crashed:
+    return Crashed(Code.INVALID_RESULT, part=error.part) if isinstance(error, Unfit) else Crashed(Code.RESULT_TOO_LARGE)
 
 
 def raised(error: BaseException, limits: Limits) -> Word:
@@ -202,15 +202,15 @@ def raised(error: BaseException, limits: Limits) -> Word:
     if (all_are(WorkerFailure) or all_are(WorkerCancelled)) and (word := _own_word(inside, limits)):
         return word
     if all_are(asyncio.CancelledError):
-        return Broke(Code.HANDLER_CANCELLED)
+        return Crashed(Code.HANDLER_CANCELLED)
     if all_are(GaveWay):
         return Failed(Code.WORKER_STOPPED.value, retryable=True, details=None)
     if all_are(CancelledOnRequest):
         return Withdrew(WorkerCancelled.code, details=None)
     if all_are(WorkerInterrupted, Stopped):
-        return Broke(Code.HANDLER_CANCELLED, line=portable_line(error))
+        return Crashed(Code.HANDLER_CANCELLED, line=portable_line(error))
     exited = all_are(SystemExit, KeyboardInterrupt, GeneratorExit)
-    return Broke(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error), line=portable_line(error))
+    return Crashed(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error), line=portable_line(error))
 
 
 def _own_word(errors: Sequence[Any], limits: Limits) -> Word | None:
@@ -263,9 +263,9 @@ def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
             report = Report(outcome=Outcome.FAILED, error_code=code, result=details)
         case Withdrew():
             report = unknown(Code.CANCELLED_UNASKED)
-        case Broke(Code.HANDLER_CANCELLED, line=line) if stop is not None:
+        case Crashed(Code.HANDLER_CANCELLED, line=line) if stop is not None:
             report = unknown(_STOPPED[stop], line=line)
-        case Broke(broken, exception, part, line):
+        case Crashed(broken, exception, part, line):
             report = unknown(broken, exception=exception, part=part, line=line)
     return report
 
@@ -291,7 +291,7 @@ def unknown(code: Code, **evidence: str | None) -> Report:
     return Report(outcome=Outcome.UNKNOWN, error_code=code, result=_evidence(code, **evidence))
 
 
-def _late(word: Returned | Failed | Withdrew | Broke, stop: StopReason | None) -> Report:
+def _late(word: Returned | Failed | Withdrew | Crashed, stop: StopReason | None) -> Report:
     assert stop is not None
     code = _STOPPED[stop]
     said: dict[str, Any] = {"late": _SAYS[type(word)].value}
@@ -299,7 +299,7 @@ def _late(word: Returned | Failed | Withdrew | Broke, stop: StopReason | None) -
         case Returned(content) | Failed(_, _, content) | Withdrew(_, content):
             if content is not None:
                 said["late_result"] = msgspec.Raw(content.encode())
-        case Broke(_, exception, _, line):
+        case Crashed(_, exception, _, line):
             said |= {"exception": exception, "line": line}
     text = _evidence(code, **said)
     try:

@@ -36,7 +36,7 @@ from orbit.sdk.runner.rules import (
     AGAIN_MAX_S,
     FORCE,
     GRACE_S,
-    Asked,
+    RequestType,
     Stage,
     cleanup_s,
     why_late,
@@ -163,7 +163,7 @@ class Pipeline:
             return await connection.start(execution.start_id, live.attempt)
 
         try:
-            started = await self._link.ask(Asked.START, start, give_up=give_up, until=execution.start_by)
+            started = await self._link.ask(RequestType.START, start, give_up=give_up, until=execution.start_by)
         except (PermanentRefusal, GaveUp) as error:
             _log.info("attempt %s: not started: %s", live.attempt.attempt_id, error)
             self._tally.count(dropped=1)

@@ -11,7 +11,7 @@ from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import TOO_LATE
 from orbit.sdk.runner.rules import (
-    Asked,
+    RequestType,
     renew_at,
 )
 from orbit.sdk.worker.connection import WorkerConnection
@@ -36,7 +36,7 @@ async def keep_renewing(link: Link, execution: Execution) -> None:
     while True:
         await live.changes.until(done, renew_at(asked_at, live.deadline))
         try:
-            renewed = await link.ask(Asked.RENEW, renew, give_up=lambda _: done())
+            renewed = await link.ask(RequestType.RENEW, renew, give_up=lambda _: done())
         except GaveUp:
             return
         except PermanentRefusal as error:

@@ -15,7 +15,7 @@ from orbit.sdk.runner.link import Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import Code, Report, judge, unknown
 from orbit.sdk.runner.rules import (
-    Asked,
+    RequestType,
     Stage,
     Then,
     after_report,
@@ -85,7 +85,7 @@ class Reporter:
                 self._take_started(answer.next, called_at)
             return answer
 
-        return await self._link.ask(Asked.FINISH, send, give_up=lambda _: False)
+        return await self._link.ask(RequestType.FINISH, send, give_up=lambda _: False)
 
     def _may_wait(self, execution: Execution, report: Report) -> bool:
         if self._gate is None or report.outcome is not Outcome.SUCCEEDED:

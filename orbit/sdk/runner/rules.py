@@ -97,7 +97,7 @@ NEXT_STAGES: Final[Mapping[Stage, frozenset[Stage]]] = MappingProxyType(
 )
 
 
-class Asked(StrEnum):
+class RequestType(StrEnum):
     """The operations of the runner on an attempt."""
 
     RESUME = "resume"
@@ -133,9 +133,9 @@ _OF_FINISH: Final[Mapping[str, Then]] = MappingProxyType(
 )
 
 
-_BOUNDED: Final[Mapping[Asked, Then]] = MappingProxyType(
+_BOUNDED: Final[Mapping[RequestType, Then]] = MappingProxyType(
     # A renewal needs no limit here, because the end of the lease limits it.
-    {Asked.RESUME: Then.GIVE_UP, Asked.START: Then.GIVE_UP, Asked.FINISH: Then.REPLACE}
+    {RequestType.RESUME: Then.GIVE_UP, RequestType.START: Then.GIVE_UP, RequestType.FINISH: Then.REPLACE}
 )
 
 
@@ -144,18 +144,18 @@ def is_defect(error: OrbitError) -> bool:
     return isinstance(error, WorkerError) and error.code == ErrorCode.INTERNAL
 
 
-def after(asked: Asked, error: OrbitError, defects: int = 0) -> Then:
+def after(request_type: RequestType, error: OrbitError, defects: int = 0) -> Then:
     """Decide what to do after an operation has raised. `defects` counts its internal errors, including this one."""
-    if defects >= DEFECTS_MAX and asked in _BOUNDED:
-        return _BOUNDED[asked]
+    if defects >= DEFECTS_MAX and request_type in _BOUNDED:
+        return _BOUNDED[request_type]
     if isinstance(error, WorkerError):
-        special = _OF_FINISH.get(error.code) if asked is Asked.FINISH else None
+        special = _OF_FINISH.get(error.code) if request_type is RequestType.FINISH else None
         # An unknown code from a newer platform counts as a refusal, because a handler must not run on a guess.
         return special or _ALWAYS.get(error.code, Then.GIVE_UP)
     if isinstance(error, NotSent):
         return Then.AGAIN
     if isinstance(error, InvalidRequest):
-        return Then.REPLACE if asked is Asked.FINISH else Then.GIVE_UP
+        return Then.REPLACE if request_type is RequestType.FINISH else Then.GIVE_UP
     return Then.RECONNECT
 
 

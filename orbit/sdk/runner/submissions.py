@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
 from orbit.sdk.runner.link import GaveUp, PermanentRefusal
-from orbit.sdk.runner.rules import Asked
+from orbit.sdk.runner.rules import RequestType
 from orbit.sdk.worker.connection import recall_through, submit_through
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ class Submissions:
 
         try:
             with suppress(PermanentRefusal, GaveUp):
-                await self._link.ask(Asked.START, send, give_up=give_up)
+                await self._link.ask(RequestType.START, send, give_up=give_up)
         finally:
             if not answer.done():
                 answer.set_result(None)

@@ -41,7 +41,7 @@ from orbit.server.wake import Wake, queue_key, subscription_key, task_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.trace import TraceContext
     from orbit.server.decide.task import Change
 
@@ -163,7 +163,7 @@ class NewTask:
     event_id: str = field(default_factory=new_id)
 
 
-def lock_task(task_id: str) -> Asked:
+def lock_task(task_id: str) -> BoundStatement:
     """Return the statement that locks a task's row and reads it. `locked_task` reads the answer."""
     return _LOCK_TASK, {"task_id": task_id}
 
@@ -229,8 +229,8 @@ class Ledger:
         wake: Wake,
         queue_id: str,
         *,
-        before: Sequence[Asked] = (),
-        then: Sequence[Asked] = (),
+        before: Sequence[BoundStatement] = (),
+        then: Sequence[BoundStatement] = (),
         offer: Offer | None = None,
     ) -> tuple[Ledger, list[Answer]]:
         """Like `open`, but in one round trip with other statements. Also returns their answers.

@@ -19,7 +19,7 @@ from orbit.server.records.tables import concurrency_permits, tasks
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from orbit.mysql.transaction import Asked
+    from orbit.mysql.transaction import BoundStatement
 
 _PERMITS_AND_RESERVATIONS: Final = Statement(
     f"""
@@ -44,7 +44,7 @@ def row_key(key: str) -> str:
     return f" next {hashlib.sha256(key.encode()).hexdigest()}"
 
 
-def read(queue_id: str, keys: Collection[str]) -> Asked:
+def read(queue_id: str, keys: Collection[str]) -> BoundStatement:
     """Return the query for the permits and reservations of these keys. It locks nothing."""
     return _PERMITS_AND_RESERVATIONS, {"queue_id": queue_id, "keys": [*keys, *map(row_key, keys)]}
 
@@ -66,6 +66,6 @@ def by_key(keys: Collection[str], rows: Sequence[tuple[Any, ...]]) -> dict[str, 
     return reservations
 
 
-def write(queue_id: str, key: str, task_id: str) -> Asked:
+def write(queue_id: str, key: str, task_id: str) -> BoundStatement:
     """Return the statement that reserves a key for a task, or renews this."""
     return _RESERVE, {"queue_id": queue_id, "key": row_key(key), "task_id": task_id}

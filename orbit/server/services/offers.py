@@ -17,7 +17,7 @@ from orbit.server.records.ledger import Ledger
 from orbit.server.wake import subscription_key
 
 if TYPE_CHECKING:
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.server.platform import Platform
 
 
@@ -25,7 +25,7 @@ async def open_ledger(
     platform: Platform,
     tx: Transaction,
     queue_id: str,
-    then: Sequence[Asked],
+    then: Sequence[BoundStatement],
     *,
     offer: bool = True,
     may_wait: bool = False,

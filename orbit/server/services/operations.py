@@ -21,7 +21,7 @@ from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.server.records import operations as sql
 
 if TYPE_CHECKING:
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
 
@@ -124,7 +124,7 @@ async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]
     return [known.get(one.key) for one in asked]
 
 
-def receipts(new: Sequence[Operation]) -> Asked:
+def receipts(new: Sequence[Operation]) -> BoundStatement:
     """Return the statement that writes the receipts, in the order of their keys. It must be the first of its
     transaction.
 

@@ -75,7 +75,7 @@ def refusal(error: Exception, request_id: str) -> ApiError:
         return ApiError(ErrorCode.UNAVAILABLE, UNKNOWN_OUTCOME)
     if isinstance(error, DatabaseError):
         _log.error("database failed", request_id=request_id, **log_fields(error))
-        if error.kind.passes:
+        if error.kind.is_transient:
             return ApiError(ErrorCode.UNAVAILABLE, NOTHING_CHANGED)
     else:
         _log.error("unhandled error", request_id=request_id, exc_info=error)

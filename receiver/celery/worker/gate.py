@@ -17,7 +17,7 @@ from celery.worker.state import REVOKE_EXPIRES
 from orbit.protocol.json import strict
 from orbit.protocol.worker.attempt import RETRY_AFTER_MS_MAX
 from orbit.runtime.logs import get_logger
-from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
+from orbit.sdk.runner.outcome import Crashed, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery.backend import is_used_by
@@ -138,7 +138,7 @@ class CeleryGate(AppGate):
         running = self._running.pop(call, None)
         if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
             note_write()  # a child cannot tell the relay that it has sent the next step
-        if running and running.terminate_signal and isinstance(call.word, Broke | Uncalled):
+        if running and running.terminate_signal and isinstance(call.word, Crashed | Uncalled):
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.word
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Written
-from orbit.mysql.transaction import Asked, Transaction
+from orbit.mysql.transaction import BoundStatement, Transaction
 from receiver.records.access import named, sql
 from receiver.records.joins import chords
 from receiver.records.joins.states import COLUMNS, Join, JoinState
@@ -52,7 +52,7 @@ async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
     return [Join._make(row) for row in await tx.fetch(_LOCK, {"ids": sorted(ids)})] if ids else []
 
 
-def lock_statements(ids: Collection[str]) -> list[Asked]:
+def lock_statements(ids: Collection[str]) -> list[BoundStatement]:
     """Return the query of `lock`, if it needs one, for a caller that sends it together with other statements."""
     return [(_LOCK, {"ids": sorted(ids)})] if ids else []
 

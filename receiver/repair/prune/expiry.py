@@ -28,7 +28,7 @@ from receiver.repair.prune.removal import split_into_batches
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from receiver.repair.prune.common import Commit
 
 PAGE_SIZE: Final = 200
@@ -63,7 +63,7 @@ async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> lis
     locked = await tx.fetch(statements.LOCK_DUE, {"ids": ids, "part": part})
     # Only after the lock, because a member's value commits together with its place in the chord.
     needed = await _find_needed(tx, ids, part)
-    writes: list[Asked] = []
+    writes: list[BoundStatement] = []
     pieces = []
     for result_id, has_expired, content in locked:
         this = {"id": result_id, "part": part}

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from orbit.mysql.dsn import DSN
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
 
 PAGE_SIZE: Final = 1000
 
@@ -108,7 +108,7 @@ class Pruner:
 
     async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
         done = PruneCounts()
-        writes: list[Asked] = []
+        writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
             # A text that was changed stays as it is, so that `receiver verify` still finds it.
             shorter = without_result(text) if body_of(text, sha256) is Body.WHOLE else None

@@ -226,7 +226,7 @@ class ReprocessRun:
                 pass
             except (NotCommitted, CommitUnconfirmed) as error:
                 failures += 1
-                if failures == _TRIES or (isinstance(error, NotCommitted) and not error.kind.passes):
+                if failures == _TRIES or (isinstance(error, NotCommitted) and not error.kind.is_transient):
                     raise
                 await asyncio.sleep(backoff(failures, first_s=0.05, ceiling_s=5))
             self._subjects = max(self._subjects // 2, 1)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.lane import Lane
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from receiver.repair.verify.reading import TableReader
     from receiver.repair.verify.rules import Fault, InboxRow
 
@@ -107,7 +107,7 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
     except _RowChanged:
         return 0
     except NotCommitted as error:
-        if error.errno != DUPLICATE_KEY and not error.kind.passes:
+        if error.errno != DUPLICATE_KEY and not error.kind.is_transient:
             raise
         return 0
 
@@ -120,7 +120,7 @@ async def _write_views(transaction: Transaction, scope: Scope, wrong: dict[str, 
     if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
         await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
     views = await _lock_views(transaction, scope, sorted(wrong))
-    writes: list[Asked] = []
+    writes: list[BoundStatement] = []
     for task_id, stored in wrong.items():
         fault = check_row(stored, views)
         if fault is None or not is_repairable(fault) or stored.content is None:

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from orbit.sandbox import mysql_server
-from orbit.sandbox.mysql.ways import VERSION_VARIABLE
+from orbit.sandbox.mysql.sources import VERSION_VARIABLE
 from tests.faults.database.test_embedded_restore import column, empty_database, loading, ran, take, until_idle
 from tests.support.database.dump import dump
 from tests.support.processes.waiting import eventually, wait_until_gone

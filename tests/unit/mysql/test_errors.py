@@ -199,7 +199,7 @@ def test_a_connection_without_a_number_to_its_failure_is_not_kept() -> None:
 
 
 def test_kinds_that_pass_by_themselves() -> None:
-    assert {kind for kind in Kind if kind.passes} == {_RETRY, _RECONNECT, _BACK_OFF}
+    assert {kind for kind in Kind if kind.is_transient} == {_RETRY, _RECONNECT, _BACK_OFF}
 
 
 @pytest.mark.parametrize(

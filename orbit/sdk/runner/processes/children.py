@@ -18,7 +18,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.task_logs import about_task
 from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.handlers import StopReason
-from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Broke, Code, Word
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Code, Crashed, Word
 from orbit.sdk.runner.processes.ends import name_of, word_of
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
@@ -128,7 +128,7 @@ class ChildCall:
             _log.error("%s %s at %s", self, how, broke.line or "an unknown line")
             self.end(broke)
             return
-        if isinstance(word := self.answer.word, Broke) and word.code is Code.HANDLER_CANCELLED and word.line:
+        if isinstance(word := self.answer.word, Crashed) and word.code is Code.HANDLER_CANCELLED and word.line:
             _log.warning("%s was interrupted (%s) at %s", self, why, word.line)
         elif self.told in TOO_LATE:
             _log.warning("%s ended after it was told to stop (%s), so its outcome does not count", self, why)
@@ -331,7 +331,7 @@ class Children:
         if (call := child.call) is None:
             self._ready(child, message)
         elif fit and call.told is None and not message.awaits_exit:
-            child.call, fit = None, not message.worn
+            child.call, fit = None, not message.needs_recycling
             call.end(message.word, message.ended_at)
         else:
             call.await_exit(message)

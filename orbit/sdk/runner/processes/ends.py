@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from orbit.runtime.exceptions import line_among, portable
-from orbit.sdk.runner.outcome import Broke, Code
+from orbit.sdk.runner.outcome import Code, Crashed
 from orbit.sdk.runner.processes.messages import Exit
 
 _STACK: Final = b"(most recent call first):"
@@ -17,12 +17,12 @@ _FRAME: Final = re.compile(rb'^  File "(.*)", line (\d+) in ', re.MULTILINE)
 _RUNNER: Final = f"{Path(__file__).parents[1]}/"
 
 
-def word_of(end: Exit, stacks: bytes) -> Broke:
+def word_of(end: Exit, stacks: bytes) -> Crashed:
     """Return the outcome of a handler whose process has ended. `stacks` is all that its `faulthandler` wrote."""
     line = _line_of(stacks)
     if end.killed:
-        return Broke(Code.HANDLER_CANCELLED, line=line)
-    return Broke(Code.HANDLER_CRASHED, name_of(end), line=line)
+        return Crashed(Code.HANDLER_CANCELLED, line=line)
+    return Crashed(Code.HANDLER_CRASHED, name_of(end), line=line)
 
 
 def name_of(end: Exit) -> str:

@@ -29,14 +29,14 @@ class Job(NamedTuple):
 
 
 class Done(NamedTuple):
-    """A child's answer to a job. If it is `worn`, it takes no further one.
+    """A child's answer to a job. A child that `needs_recycling` takes no further job, and is replaced.
 
     After a time limit, it can have threads or connections that are still at work. The answer then `awaits_exit`.
     """
 
     word: Word
     ended_at: float
-    worn: bool
+    needs_recycling: bool
     awaits_exit: bool
 
 

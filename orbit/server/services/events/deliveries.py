@@ -34,7 +34,7 @@ from orbit.server.wake import subscription_key, window_key
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
 
@@ -365,7 +365,7 @@ async def _settle(
     return await platform.write(work)
 
 
-def _change(step: Step | Delayed, numbers: Sequence[int], now: datetime) -> Asked:
+def _change(step: Step | Delayed, numbers: Sequence[int], now: datetime) -> BoundStatement:
     chosen: dict[str, Parameter] = {"delivery_nos": list(numbers), "now": now}
     if isinstance(step, Delayed):
         return sql.DELAY, {**chosen, **step._asdict(), "state": step.state.value, "spent": step.spent.value}

@@ -18,7 +18,7 @@ from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.server.records import attempts as sql
 from orbit.server.services.workers import endings, leases, ruling
 from orbit.server.services.workers.commands import command_of, finish_of
-from orbit.server.services.workers.ruling import Asked
+from orbit.server.services.workers.ruling import CommandRequest
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -40,7 +40,7 @@ async def start(platform: Platform, session: Session, message_id: str, attempt: 
     RATE_LIMITED, which does not change the lease. Also raises the errors of `GroupCommit.run`.
     """
     command = command_of(session.instance_id, Operation.START, message_id, attempt)
-    return await _rule(platform, Asked(platform, session, command))
+    return await _rule(platform, CommandRequest(platform, session, command))
 
 
 async def renew(platform: Platform, session: Session, message_id: str, attempt: Attempt) -> CommandResult:
@@ -50,7 +50,7 @@ async def renew(platform: Platform, session: Session, message_id: str, attempt: 
     the errors of `GroupCommit.run`.
     """
     command = command_of(session.instance_id, Operation.RENEW, message_id, attempt)
-    return await _rule(platform, Asked(platform, session, command))
+    return await _rule(platform, CommandRequest(platform, session, command))
 
 
 async def finish(
@@ -66,7 +66,7 @@ async def finish(
     IDEMPOTENCY_CONFLICT, STATE_CONFLICT for CANCELLED when nobody asked for it; and the errors of `GroupCommit.run`.
     """
     command = await finish_of(session.instance_id, message_id, report, platform.limits)
-    asked = Asked(platform, session, command, report, claims=claims and report.start_next)
+    asked = CommandRequest(platform, session, command, report, claims=claims and report.start_next)
     return await _in_group(platform, asked, linger_s)
 
 
@@ -84,13 +84,13 @@ async def resume(platform: Platform, session: Session, attempt: Attempt) -> Leas
     return await platform.read(work)
 
 
-async def _rule(platform: Platform, asked: Asked) -> CommandResult:
+async def _rule(platform: Platform, asked: CommandRequest) -> CommandResult:
     result = await _in_group(platform, asked)
     assert isinstance(result, CommandResult), "only a report starts another task"
     return result
 
 
-async def _in_group(platform: Platform, asked: Asked, linger_s: float = 0.0) -> CommandResult | ResultWithNext:
+async def _in_group(platform: Platform, asked: CommandRequest, linger_s: float = 0.0) -> CommandResult | ResultWithNext:
     command = asked.command
     size = 0 if asked.report is None or asked.report.result is None else len(asked.report.result)
     # A renewal only locks the attempt, not the task.

@@ -24,7 +24,7 @@ from orbit.server.services.workers.search import Candidates, Search
 from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.next_task import NextTask
     from orbit.server.decide.backlog import Backlog, Kind, Shortlist
@@ -69,7 +69,7 @@ class Inquiry:
         for one in sessions:
             self._alike.setdefault(one.backlog, []).append(one)
         self._searches = {backlog: Search(platform.limits, alike[0], count) for backlog, alike in self._alike.items()}
-        self.questions: list[Asked] = []
+        self.questions: list[BoundStatement] = []
         if sessions:
             self.questions.append(
                 (instance_sql.LOCK_FREE, {"instance_ids": sorted(one.instance_id for one in sessions)})

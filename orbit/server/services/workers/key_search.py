@@ -19,7 +19,7 @@ from orbit.server.records import searches as sql
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.server.services.workers.instances import Session
 
 PAGE: Final = 64
@@ -60,7 +60,7 @@ class KeySearch:
         self._from_start: set[Kind] = set()
         self._unfinished = list(kinds)
 
-    async def read_with(self, tx: Transaction, *others: Asked) -> list[Answer]:
+    async def read_with(self, tx: Transaction, *others: BoundStatement) -> list[Answer]:
         """Read the next pages, if any are left, in one round trip with other statements. Return their answers."""
         if not (pages := self._next_pages()):
             return await tx.together(*others)

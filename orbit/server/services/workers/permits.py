@@ -19,7 +19,7 @@ from orbit.server.records.retention import LOCK_FREE_PERMITS
 from orbit.server.services.workers.assignments import Permit
 
 if TYPE_CHECKING:
-    from orbit.mysql.transaction import Asked, Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import TaskRow
@@ -51,7 +51,7 @@ async def reserve(platform: Platform, session: Session, held: Sequence[Held]) ->
     if not waiting:
         return False
 
-    async def find(tx: Transaction) -> list[Asked]:
+    async def find(tx: Transaction) -> list[BoundStatement]:
         known = reservations.by_key(waiting, await tx.fetch(*reservations.read(session.queue_id, waiting)))
         # In the order of the rows, so that two transactions with the same keys wait instead of deadlocking.
         return [
@@ -90,13 +90,13 @@ async def _lock_free(tx: Transaction, limits: Limits, queue_id: str, task_by_key
 async def _grant(tx: Transaction, queue_id: str, keys: Sequence[str]) -> dict[str, Permit]:
     """Give each key to a new attempt, unless another has it."""
     attempt_ids = {key: new_id() for key in keys}
-    statements: list[Asked] = []
+    statements: list[BoundStatement] = []
     for key, attempt_id in attempt_ids.items():
         permit = {"queue_id": queue_id, "concurrency_key": key}
         statements += (sql.TAKE_PERMIT, permit | {"attempt_id": attempt_id}), (sql.PERMIT, permit)
     answers = await tx.together(*statements)
     permits: dict[str, Permit] = {}
-    corrections: list[Asked] = []
+    corrections: list[BoundStatement] = []
     for key, answer in zip(keys, answers[1::2], strict=True):
         ((holder, fencing_token, floor),) = answer.rows
         if holder != attempt_ids[key]:

@@ -45,8 +45,7 @@ from orbit.server.services.workers.leases import result_of, standing_of
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
-    from orbit.mysql.transaction import Answer, Transaction
-    from orbit.mysql.transaction import Asked as Question
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.services.workers.instances import Session
@@ -61,7 +60,7 @@ class Scope:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Asked:
+class CommandRequest:
     """One command of one session at a node. Only a finish has a `report`.
 
     `known` is true if the message's id was already recorded, so that its receipt must be found. With `claims`, a
@@ -87,12 +86,12 @@ class ClaimRequest:
 Verdict: TypeAlias = CommandResult | ResultWithNext | Claimed | ApiError | GoesAlone
 
 
-async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimRequest]) -> list[Verdict]:
+async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | ClaimRequest]) -> list[Verdict]:
     """Carry out starts and finishes of different attempts of one queue, and then claims of different workers.
 
     Return a verdict for each, in order.
     """
-    asked = [one for one in group if isinstance(one, Asked)]
+    asked = [one for one in group if isinstance(one, CommandRequest)]
     claiming = [one for one in group if isinstance(one, ClaimRequest) or one.claims]
     sessions = list({id(one.session): one.session for one in claiming}.values())
     platform, several = group[0].platform, len(group) > 1
@@ -114,11 +113,11 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     receipts = Known({})
     if repeated:
         receipts = Known.of_rows(await tx.fetch(*receipts_of([one.command for one in repeated])))
-    hearing = _Hearing(rows, receipts, several)
-    refused = await _refuse_starts(tx, ledger, scope, hearing, asked)
-    counted: list[Asked] = []
+    context = _CommandContext(rows, receipts, several)
+    refused = await _refuse_starts(tx, ledger, scope, context, asked)
+    counted: list[CommandRequest] = []
 
-    async def decided(one: Asked, row: Row) -> Receipt | GoesAlone:
+    async def decided(one: CommandRequest, row: Row) -> Receipt | GoesAlone:
         if one in refused:
             raise ApiError(ErrorCode.RATE_LIMITED, "the queue's limit of starts in this time window is reached")
         if one.report is None:
@@ -136,9 +135,9 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
         receipt = await reported(tx, one.command)
         return receipt or await _keep(tx, one.command, row, one.report, scope.limits.evidence_per_attempt)
 
-    verdicts: dict[Asked | ClaimRequest, Verdict] = {}
+    verdicts: dict[CommandRequest | ClaimRequest, Verdict] = {}
     for one in asked:
-        verdicts[one] = await _verdict(hearing, one, decided, ledger.batch)
+        verdicts[one] = await _verdict(context, one, decided, ledger.batch)
         if one.report and one.report.start_next and one not in counted and isinstance(verdicts[one], CommandResult):
             earlier = await next_tasks.started_by(tx, one.session, one.command.message_id)
             verdicts[one] = _with_next(verdicts[one], earlier)
@@ -154,15 +153,15 @@ async def _claim(
     tx: Transaction,
     ledger: Ledger,
     claims: Sequence[claim_step.Claim],
-    entitled: Sequence[Asked | ClaimRequest],
-    verdicts: dict[Asked | ClaimRequest, Verdict],
+    entitled: Sequence[CommandRequest | ClaimRequest],
+    verdicts: dict[CommandRequest | ClaimRequest, Verdict],
 ) -> None:
     """Assign tasks for these requests, start one for each of these reports, and put them into their verdicts."""
     if not entitled:
         return
     owners = [[one for one in entitled if one.session is claim.session] for claim in claims]
     for claim, own in zip(claims, owners, strict=True):
-        claim.reports = [one.command.message_id for one in own if isinstance(one, Asked)]
+        claim.reports = [one.command.message_id for one in own if isinstance(one, CommandRequest)]
         claim.only_reports = len(claim.reports) == len(own)
     results = await claim_step.assign(entitled[0].platform, tx, ledger, claims)
     for claim, own, claimed in zip(claims, owners, results, strict=True):
@@ -178,33 +177,33 @@ def _with_next(result: Verdict, next_task: NextTask | None) -> Verdict:
     return result if next_task is None else ResultWithNext(result=result, next=next_task)
 
 
-async def renew(tx: Transaction, scope: Scope, asked: Sequence[Asked]) -> list[Verdict]:
+async def renew(tx: Transaction, scope: Scope, asked: Sequence[CommandRequest]) -> list[Verdict]:
     """Carry out renewals of different attempts. Like `rule`, but without locking or changing tasks."""
     several = len(asked) > 1
     locks = _locks(asked, several, one=sql.LOCK_ATTEMPT, free=sql.LOCK_FREE_ATTEMPTS)
     # The receipts are read after the attempts were locked, but all statements are sent in one round trip.
     *answers, receipts = await tx.together(*locks, receipts_of([one.command for one in asked]))
-    hearing = _Hearing(_rows(answers), Known.of_rows(receipts.rows), several)
+    context = _CommandContext(_rows(answers), Known.of_rows(receipts.rows), several)
     batch = Batch(tx)
 
-    async def decided(one: Asked, row: Row) -> Receipt:
+    async def decided(one: CommandRequest, row: Row) -> Receipt:
         grant = authority.renew(standing_of(row), scope.limits.task_lease_s)
         batch.add(sql.RENEW_ATTEMPTS, {"attempt_id": row["attempt_id"], "lease_until": grant.lease_until})
         row["lease_until"] = grant.lease_until
         return receipt_of(one.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
 
-    return [await _verdict(hearing, one, decided, batch) for one in asked]
+    return [await _verdict(context, one, decided, batch) for one in asked]
 
 
 @dataclass(frozen=True, slots=True)
-class _Hearing:
+class _CommandContext:
     """The data for some commands: the locked rows by attempt, and the receipts of earlier messages."""
 
     rows: dict[str, Row]
     receipts: Known
     several: bool
 
-    def row_of(self, one: Asked) -> Row | GoesAlone:
+    def row_of(self, one: CommandRequest) -> Row | GoesAlone:
         """Return the attempt's row after checking the secret. Raises ApiError."""
         row = self.rows.get(one.command.attempt.attempt_id)
         if self.several and (row is None or row["task_id"] != one.command.attempt.task_id):
@@ -214,7 +213,7 @@ class _Hearing:
         return proved(one.session, one.command.attempt, row)
 
 
-def _locks(asked: Sequence[Asked], several: bool, *, one: Statement, free: Statement) -> list[Question]:
+def _locks(asked: Sequence[CommandRequest], several: bool, *, one: Statement, free: Statement) -> list[BoundStatement]:
     """Return the statement that locks the attempts, if there are any.
 
     In a group of several commands, `free` skips the attempts that another transaction has locked.
@@ -231,7 +230,7 @@ def _rows(answers: Sequence[Answer]) -> dict[str, Row]:
     return {row["attempt_id"]: row for answer in answers for row in map(endings.row_of, answer.rows)}
 
 
-def _may_be_repeated(one: Asked, rows: Mapping[str, Row]) -> bool:
+def _may_be_repeated(one: CommandRequest, rows: Mapping[str, Row]) -> bool:
     """Return whether the message may have a receipt.
 
     A start that was carried out has changed the attempt's state, and so has a report. If the state is still the one
@@ -245,17 +244,17 @@ def _may_be_repeated(one: Asked, rows: Mapping[str, Row]) -> bool:
 
 
 async def _verdict(
-    hearing: _Hearing,
-    one: Asked,
-    decide: Callable[[Asked, Row], Awaitable[Receipt | GoesAlone]],
+    context: _CommandContext,
+    one: CommandRequest,
+    decide: Callable[[CommandRequest, Row], Awaitable[Receipt | GoesAlone]],
     batch: Batch,
 ) -> Verdict:
     """Answer one command, with the receipt of its message if there is one. Otherwise, carry it out."""
     try:
-        row = hearing.row_of(one)
+        row = context.row_of(one)
         if row is ALONE:
             return ALONE
-        receipt = hearing.receipts.of(one.command)
+        receipt = context.receipts.of(one.command)
         if receipt is not None:
             return result_of(receipt, row)
         made = await decide(one, row)
@@ -281,8 +280,8 @@ def proved(session: Session, attempt: Attempt, row: Row | None) -> Row:
 
 
 async def _refuse_starts(
-    tx: Transaction, ledger: Ledger, scope: Scope, hearing: _Hearing, asked: Sequence[Asked]
-) -> set[Asked]:
+    tx: Transaction, ledger: Ledger, scope: Scope, context: _CommandContext, asked: Sequence[CommandRequest]
+) -> set[CommandRequest]:
     """Count the starts in their time windows. Return the commands above the limit.
 
     The lock of a window's row puts its starts in order. A start may have read the clock before it waited for a lock, at
@@ -291,11 +290,11 @@ async def _refuse_starts(
     limit, window_ms = ledger.start_limit
     if limit is None or window_ms is None:
         return set()
-    windows: dict[datetime, list[Asked]] = {}
+    windows: dict[datetime, list[CommandRequest]] = {}
     for one in asked:
-        if one.report is None and (at := _may_start(hearing, one, scope.limits)) is not None:
+        if one.report is None and (at := _may_start(context, one, scope.limits)) is not None:
             windows.setdefault(window_start(at, window_ms), []).append(one)
-    refused: set[Asked] = set()
+    refused: set[CommandRequest] = set()
     for start, those in sorted(windows.items(), key=lambda item: item[0]):
         window: dict[str, Any] = {"queue_id": scope.queue_id, "window_start": start}
         await tx.execute(sql.COUNT_STARTS, window | {"starts": len(those)})
@@ -310,11 +309,11 @@ async def _refuse_starts(
     return refused
 
 
-def _may_start(hearing: _Hearing, one: Asked, limits: Limits) -> datetime | None:
+def _may_start(context: _CommandContext, one: CommandRequest, limits: Limits) -> datetime | None:
     """Return when an attempt would start, or None if this command does not start one."""
     try:
-        row = hearing.row_of(one)
-        if row is ALONE or hearing.receipts.of(one.command) is not None:
+        row = context.row_of(one)
+        if row is ALONE or context.receipts.of(one.command) is not None:
             return None
         authority.start(standing_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
     except ApiError:

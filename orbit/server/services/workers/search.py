@@ -19,12 +19,12 @@ from orbit.server.services.workers.key_search import Held, KeySearch
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.services.workers.instances import Session
 
-Send: TypeAlias = "Callable[[Asked], Awaitable[list[Answer]]]"
+Send: TypeAlias = "Callable[[BoundStatement], Awaitable[list[Answer]]]"
 
 PAGE: Final = 32
 """The page for the handlers that are not looked up one by one."""
@@ -82,15 +82,15 @@ class Search:
     def _remembered(self) -> list[Candidate]:
         return self._backlog.shortlist.tasks(searched_after=self._begun - self._limits.node_poll_s)
 
-    def _questions(self) -> list[Asked]:
-        questions: list[Asked] = []
+    def _questions(self) -> list[BoundStatement]:
+        questions: list[BoundStatement] = []
         if self._plan.ranges:
             questions.append(sql.page(self._session.queue_id, self._plan.ranges, PAGE))
         if self._plan.direct:
             questions.append(self._survey(self._plan.direct))
         return questions
 
-    def _survey(self, kinds: Sequence[Kind]) -> Asked:
+    def _survey(self, kinds: Sequence[Kind]) -> BoundStatement:
         return sql.SURVEY, {"capabilities": sql.capabilities_text(kinds), "queue_id": self._session.queue_id}
 
     async def _search(self, tx: Transaction, answers: Sequence[Answer]) -> Candidates:

@@ -336,6 +336,6 @@ def _refusal(error: ApiError | DatabaseError) -> ApiError:
         return error
     _log.warning("request failed", **log_fields(error))
     unknown = isinstance(error, CommitUnconfirmed)
-    if unknown or error.kind.passes:
+    if unknown or error.kind.is_transient:
         return ApiError(ErrorCode.UNAVAILABLE, OUTCOME_UNKNOWN if unknown else NOT_DONE)
     return ApiError(ErrorCode.INTERNAL, "an internal error; the server's log has more")

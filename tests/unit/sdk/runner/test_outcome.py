@@ -18,8 +18,8 @@ from orbit.sdk.runner.handlers import StopReason, WorkerCancelled, WorkerFailure
 from orbit.sdk.runner.outcome import (
     NOT_CALLED,
     REASONS,
-    Broke,
     Code,
+    Crashed,
     Failed,
     Returned,
     Uncalled,
@@ -36,8 +36,8 @@ LIMITS = Limits()
 DONE = Returned('{"n":1}')
 FAILED = Failed("TEMPORARY_REJECTION", True, '{"ref":"x"}')
 WITHDREW = Withdrew("CANCELLED", None)
-RAISED = Broke(Code.HANDLER_RAISED, "KeyError")
-CANCELLED = Broke(Code.HANDLER_CANCELLED)
+RAISED = Crashed(Code.HANDLER_RAISED, "KeyError")
+CANCELLED = Crashed(Code.HANDLER_CANCELLED)
 
 
 @dataclass
@@ -129,7 +129,7 @@ def test_late_evidence_that_cannot_be_wrapped_is_left_out() -> None:
 
 def test_an_exceptions_class_is_reported_and_nothing_of_its_text() -> None:
     word = raised(ValueError("payload: 4711"), LIMITS)
-    assert word == Broke(Code.HANDLER_RAISED, "ValueError")
+    assert word == Crashed(Code.HANDLER_RAISED, "ValueError")
     text = judge(word, None, asked=False).result
     assert evidence(text) == {
         "reason": "the handler raised an exception",
@@ -138,7 +138,7 @@ def test_an_exceptions_class_is_reported_and_nothing_of_its_text() -> None:
     }
     strange = type("Ä" * 300, (Exception,), {})
     named = raised(strange(), LIMITS)
-    assert isinstance(named, Broke)
+    assert isinstance(named, Crashed)
     assert named.exception is not None
     assert named.exception.isprintable()
     assert len(named.exception) == 128
@@ -158,7 +158,7 @@ def test_an_exceptions_class_is_reported_and_nothing_of_its_text() -> None:
 )
 def test_whatever_else_is_raised_leaves_the_outcome_open(error: BaseException, code: str) -> None:
     word = raised(error, LIMITS)
-    assert isinstance(word, Broke)
+    assert isinstance(word, Crashed)
     report = judge(word, None, asked=False)
     assert (report.outcome, report.error_code) == (Outcome.UNKNOWN, code)
 
@@ -213,7 +213,7 @@ def circle() -> list[Any]:
 )
 def test_values_that_are_none(make: Any, code: str) -> None:
     word = returned(make(), LIMITS)
-    assert isinstance(word, Broke)
+    assert isinstance(word, Crashed)
     assert word.code == code
 
 
@@ -226,7 +226,7 @@ def test_a_handlers_own_words() -> None:
     assert raised(WorkerFailure("BUSY", True, {"a": 1}), LIMITS) == Failed("BUSY", True, '{"a":1}')
     assert raised(WorkerCancelled(), LIMITS) == Withdrew("CANCELLED", None)
     assert raised(WorkerCancelled("ROLLED_BACK", [1]), LIMITS) == Withdrew("ROLLED_BACK", "[1]")
-    assert raised(WorkerFailure("BUSY", details=object()), LIMITS) == Broke(Code.INVALID_RESULT, part="object at $")
+    assert raised(WorkerFailure("BUSY", details=object()), LIMITS) == Crashed(Code.INVALID_RESULT, part="object at $")
 
 
 def group(*errors: BaseException) -> BaseExceptionGroup[BaseException]:
@@ -241,11 +241,11 @@ def group(*errors: BaseException) -> BaseExceptionGroup[BaseException]:
         (group(group(WorkerFailure("A", True)), WorkerFailure("B", True)), Failed("A", True, None)),
         (group(WorkerFailure("A", True), WorkerFailure("B")), Failed("A", False, None)),
         (group(WorkerCancelled("ROLLED_BACK")), Withdrew("ROLLED_BACK", None)),
-        (group(WorkerFailure("BUSY"), ValueError()), Broke(Code.HANDLER_RAISED, "ExceptionGroup")),
-        (group(WorkerFailure("BUSY"), WorkerCancelled()), Broke(Code.HANDLER_RAISED, "ExceptionGroup")),
-        (group(asyncio.CancelledError()), Broke(Code.HANDLER_CANCELLED)),
-        (group(SystemExit(1)), Broke(Code.HANDLER_EXITED, "BaseExceptionGroup")),
-        (ExceptionGroup("x", [ValueError()]), Broke(Code.HANDLER_RAISED, "ExceptionGroup")),
+        (group(WorkerFailure("BUSY"), ValueError()), Crashed(Code.HANDLER_RAISED, "ExceptionGroup")),
+        (group(WorkerFailure("BUSY"), WorkerCancelled()), Crashed(Code.HANDLER_RAISED, "ExceptionGroup")),
+        (group(asyncio.CancelledError()), Crashed(Code.HANDLER_CANCELLED)),
+        (group(SystemExit(1)), Crashed(Code.HANDLER_EXITED, "BaseExceptionGroup")),
+        (ExceptionGroup("x", [ValueError()]), Crashed(Code.HANDLER_RAISED, "ExceptionGroup")),
     ],
 )
 def test_a_group_of_one_kind_means_the_same_as_its_members(error: BaseException, word: Word) -> None:

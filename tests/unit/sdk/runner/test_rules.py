@@ -21,7 +21,7 @@ from orbit.sdk.errors import (
 )
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.health import Vitals
-from orbit.sdk.runner.rules import GRACE_S, NEXT_STAGES, Asked, Stage, Then, after, after_report, renew_at, room
+from orbit.sdk.runner.rules import GRACE_S, NEXT_STAGES, RequestType, Stage, Then, after, after_report, renew_at, room
 
 REFUSALS = {
     # code: resume, start, renew, finish
@@ -56,19 +56,20 @@ def test_every_code_is_in_the_table() -> None:
 @pytest.mark.parametrize("code", sorted(REFUSALS))
 def test_what_follows_a_refusal(code: str) -> None:
     found = tuple(
-        after(asked, WorkerError(code)).value for asked in (Asked.RESUME, Asked.START, Asked.RENEW, Asked.FINISH)
+        after(asked, WorkerError(code)).value
+        for asked in (RequestType.RESUME, RequestType.START, RequestType.RENEW, RequestType.FINISH)
     )
     assert found == REFUSALS[code]
 
 
 def test_what_the_platform_cannot_do_is_not_asked_for_ever() -> None:
     internal = WorkerError("INTERNAL")
-    assert {after(asked, internal, 29) for asked in Asked} == {Then.UNSURE}
-    assert after(Asked.RESUME, internal, 30) is Then.GIVE_UP
-    assert after(Asked.START, internal, 30) is Then.GIVE_UP
-    assert after(Asked.FINISH, internal, 30) is Then.REPLACE
+    assert {after(asked, internal, 29) for asked in RequestType} == {Then.UNSURE}
+    assert after(RequestType.RESUME, internal, 30) is Then.GIVE_UP
+    assert after(RequestType.START, internal, 30) is Then.GIVE_UP
+    assert after(RequestType.FINISH, internal, 30) is Then.REPLACE
     # The end of its lease ends a renewal.
-    assert after(Asked.RENEW, internal, 30) is Then.UNSURE
+    assert after(RequestType.RENEW, internal, 30) is Then.UNSURE
 
 
 @pytest.mark.parametrize(
@@ -85,7 +86,7 @@ def test_what_the_platform_cannot_do_is_not_asked_for_ever() -> None:
     ],
 )
 def test_what_follows_an_operation_without_an_answer(error: OrbitError, start: str, finish: str) -> None:
-    assert (after(Asked.START, error).value, after(Asked.FINISH, error).value) == (start, finish)
+    assert (after(RequestType.START, error).value, after(RequestType.FINISH, error).value) == (start, finish)
 
 
 def test_only_a_cancelled_that_nobody_asked_for_is_said_otherwise() -> None:

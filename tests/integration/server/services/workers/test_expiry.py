@@ -292,7 +292,7 @@ async def test_a_database_that_is_busy_is_not_mistaken_for_a_row_that_cannot_be_
         await tx.fetch(sql("SELECT 1 FROM queues WHERE queue_id = :id FOR UPDATE"), {"id": shop.queue_id})
         with pytest.raises(DatabaseError) as caught:
             await expiry.end_leases(hurried)
-        assert caught.value.kind.passes
+        assert caught.value.kind.is_transient
 
     try:
         await undone(shop.platform.pool, meanwhile)

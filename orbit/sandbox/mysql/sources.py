@@ -13,7 +13,7 @@ DSN_VARIABLE = "ORBIT_SANDBOX_MYSQL_DSN"
 VERSION_VARIABLE = "ORBIT_SANDBOX_MYSQL_VERSION"
 
 
-class Way(Enum):
+class ServerSource(Enum):
     """The ways, in the order in which they are tried. The values are their names in messages."""
 
     ENVIRONMENT = f"the server in {DSN_VARIABLE}"
@@ -35,27 +35,27 @@ class Finding:
 class Plan:
     """The ways to try, in order, and the reasons against the others."""
 
-    candidates: tuple[Way, ...]
-    refused: Mapping[Way, str]
+    candidates: tuple[ServerSource, ...]
+    refused: Mapping[ServerSource, str]
 
 
-def plan(findings: Mapping[Way, Finding]) -> Plan:
+def plan(findings: Mapping[ServerSource, Finding]) -> Plan:
     """Choose the usable ways, in order.
 
     If there is a DSN in the environment, it is the only choice. Otherwise, a typing error in it could silently run the
     tests on another server.
     """
-    if Way.ENVIRONMENT in findings and findings[Way.ENVIRONMENT].usable:
-        return Plan((Way.ENVIRONMENT,), {})
+    if ServerSource.ENVIRONMENT in findings and findings[ServerSource.ENVIRONMENT].usable:
+        return Plan((ServerSource.ENVIRONMENT,), {})
     return Plan(
-        tuple(way for way in Way if way in findings and findings[way].usable),
+        tuple(way for way in ServerSource if way in findings and findings[way].usable),
         {way: finding.says for way, finding in findings.items() if not finding.usable},
     )
 
 
-def report(said: Mapping[Way, str], command: str | None = None) -> str:
+def report(said: Mapping[ServerSource, str], command: str | None = None) -> str:
     """Return the error message if no way works: each way with its reason, then the command that helps."""
-    lines = [f"  {way.value}: {said[way]}" for way in Way if way in said]
+    lines = [f"  {way.value}: {said[way]}" for way in ServerSource if way in said]
     if command is not None:
         lines += ["run this, then try again:", f"  {command}"]
     return "no MySQL server available; all ways failed:\n" + "\n".join(lines)
