@@ -25,8 +25,8 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
 from receiver.app import encrypted, exactly_once, once
 from receiver.app.extension import EXTENSIONS
-from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
-from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
+from receiver.app.options import TaskDefaults, TaskOptions, parse_app_defaults
+from receiver.app.queues import DEFAULT_QUEUE, check_queues_exist, parse_queue_names
 from receiver.app.task import Task
 from receiver.config.names import DEFAULT_NAME
 from receiver.encryption.keys import configured_keys
@@ -100,7 +100,7 @@ class App(Router, WorkerRunner):
             max_bytes_per_child=max_bytes_per_child,
         )
         self.tasks: list[Task[Any, Any, Any]] = []
-        self._defaults = app_defaults(defaults, "defaults")
+        self._defaults = parse_app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None
         self._queue_of: dict[Capability, str | None] = {}
         self._defined: set[tuple[str, str]] = set()
@@ -109,7 +109,7 @@ class App(Router, WorkerRunner):
         self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], UserFunction] = {}
         self._celery_names: set[str] = set()
-        self._keyed = encrypted.KeyedHandlers()
+        self._keyed = encrypted.PerKeyHandlers()
         self._on_resolved: dict[str, UserFunction] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
@@ -133,12 +133,12 @@ class App(Router, WorkerRunner):
 
     @queues.setter
     def queues(self, names: str | Enum | Iterable[str | Enum] | None) -> None:
-        self._queues = None if names is None else names_of(names)
+        self._queues = None if names is None else parse_queue_names(names)
 
     def taken(self) -> Mapping[Capability, RegisteredHandler]:
         """Return the `handlers` in this process's `queues`. Raises InvalidConfiguration for a queue without a task."""
         if self.handlers:
-            check_known(self._queues or (), self.queue_names)
+            check_queues_exist(self._queues or (), self.queue_names)
         return self._registry.offered
 
     @property
@@ -194,9 +194,9 @@ class App(Router, WorkerRunner):
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             defaults = self._task_defaults()
             if options.get("exactly_once"):
-                defaults = {**defaults, **exactly_once.OPTIONS}
+                defaults = {**defaults, **exactly_once.DEFAULT_OPTIONS}
             elif once.is_wholly_once(function):
-                defaults = {"max_attempts": once.ATTEMPTS, **defaults, "idempotent": True}
+                defaults = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **defaults, "idempotent": True}
             task = self._define(name, function, {**defaults, **options})
             self.note_task(name, task.queue_name)
             return task
@@ -263,7 +263,7 @@ class App(Router, WorkerRunner):
         """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
         if has_outcome(event):
             return self._function_beside_end(event)
-        if (versions := exactly_once.versions_in(event)) is None:
+        if (versions := exactly_once.handed_back_versions(event)) is None:
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
             resolution = self._on_resolved.get(event.handler or "") if is_resolved else None
             return resolution or self.own_function_for(event)

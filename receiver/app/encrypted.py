@@ -31,7 +31,7 @@ from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encry
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.handler.encryption_scope import EncryptionScope, use_encryption_scope
-from receiver.outbox.keys import arguments_in
+from receiver.outbox.keys import canonical_arguments
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class _Payload(msgspec.Struct):
 _decode: Final = msgspec.json.Decoder(_Payload).decode
 
 
-class KeyedHandlers:
+class PerKeyHandlers:
     """Adds each of an App's handlers once more for each key. Django may have no settings yet when one is defined.
 
     This holds for plain tasks too: one can be the next step of an encrypted task, or can just have lost the option.
@@ -75,14 +75,14 @@ class KeyedHandlers:
             raise SettingsError(KEYS_SETTING, f"cannot be used: {error}") from None
 
 
-def submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
+def encrypt_submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
     """Return the payload and the options that are stored. Raises InvalidRequest and InvalidConfiguration."""
     text = _canonical(payload)
-    labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, arguments_in(name, text))}
+    labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
     return _stored(encrypt(text), options | {"labels": labels})
 
 
-def schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
+def encrypt_schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments of `OrbitClient.schedule`. They repeat, so that a restart changes no schedule."""
     options: Any = plain
     payload, options = _stored(encrypt(_canonical(plain["payload"]), repeatable_for=plain["name"]), options)
@@ -103,66 +103,66 @@ def _canonical(payload: object) -> bytes:
         raise InvalidRequest(f"payload: {error.reason}") from None
 
 
-def plain_payload(version: str, stored: bytes) -> bytes:
+def decrypt_payload(version: str, stored: bytes) -> bytes:
     """Return the JSON that the sender of a task with this version has given. Raises what `decrypt` raises."""
     return stored if key_id_in(version) is None else decrypt(_decode(stored).encrypted)
 
 
-def read(handler: RegisteredHandler, stored: bytes, labels: Mapping[str, str]) -> object:
+def read_payload(handler: RegisteredHandler, stored: bytes, labels: Mapping[str, str]) -> object:
     """Return what a task's function gets for a stored payload. Raises WorkerFailure."""
     try:
-        return handler.read(plain_payload(handler.capability.handler_version, stored), labels)
+        return handler.read(decrypt_payload(handler.capability.handler_version, stored), labels)
     except msgspec.ValidationError as error:
         raise WorkerFailure("INVALID_PAYLOAD", details={"at": path_of(error)}) from None
     except Damaged as error:
         raise WorkerFailure("INVALID_PAYLOAD", details={"reason": str(error)}) from None
 
 
-def for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandler:
+def handler_for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandler:
     """Return the same handler, under the version of the tasks that need this key."""
     version = version_with(key_id, handler.capability.handler_version)
     return dataclasses.replace(handler, capability=dataclasses.replace(handler.capability, handler_version=version))
 
 
-def decrypting(handler: RegisteredHandler) -> RegisteredHandler:
-    """Return a handler that decrypts the payload for one of `for_key`, and encrypts its result."""
+def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
+    """Return a handler that decrypts the payload for one of `handler_for_key`, and encrypts its result."""
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
-        plain = read(handler, bytes(payload), context.labels)
+        plain = read_payload(handler, bytes(payload), context.labels)
         with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
-        return finish(value, context) if is_pending(value) else result_for(value, context.task_id)
+        return finish(value, context) if is_pending(value) else encrypt_result(value, context.task_id)
 
     async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
         with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             while is_pending(rest):
                 rest = await rest
-        return result_for(rest, context.task_id)
+        return encrypt_result(rest, context.task_id)
 
     return dataclasses.replace(handler, function=call, takes_context=True, payload=Decoder(msgspec.Raw))
 
 
-def result_for(value: object, task_id: str) -> object:
+def encrypt_result(value: object, task_id: str) -> object:
     """Return the result for a task's value. One that cannot be a result stays as it is, so the runner refuses it."""
     with suppress(TooLarge, Unfit):
         text = text_of(value, _LIMITS)
-        return None if text is None else build_result(TaskOutcome(), task_id, **members_for(text.encode()))
+        return None if text is None else build_result(TaskOutcome(), task_id, **encrypt_to_members(text.encode()))
     return value
 
 
-def members_for(text: bytes) -> dict[str, object]:
+def encrypt_to_members(text: bytes) -> dict[str, object]:
     """Return the members that stand for the JSON of a value in a result."""
     return {ENCRYPTED: encrypt(text)}
 
 
-def members_for_failure(details: object) -> dict[str, object]:
+def encrypt_failure_details(details: object) -> dict[str, object]:
     """Return the members that stand for the details of a failure in a result. Raises TooLarge and Unfit."""
     if (text := text_of(details, _LIMITS)) is None:
         return {}
     plain = msgspec.json.decode(text)
     cause = {name: plain[name] for name in _CAUSE if name in plain} if isinstance(plain, dict) else {}
-    return cause | members_for(text.encode())
+    return cause | encrypt_to_members(text.encode())
 
 
 @contextmanager
@@ -174,5 +174,5 @@ def encrypting_failures(task_id: str) -> Iterator[None]:
         for one in members(error):
             if isinstance(one, WorkerFailure | WorkerCancelled) and one.details is not None:
                 with suppress(TooLarge, Unfit):  # the runner refuses such details
-                    one.details = build_result(TaskOutcome(), task_id, **members_for_failure(one.details))
+                    one.details = build_result(TaskOutcome(), task_id, **encrypt_failure_details(one.details))
         raise

@@ -31,12 +31,14 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
     from receiver.outbox.request import Options
 
-OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
+DEFAULT_OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
 """Handing a payload back has no effect."""
 
-NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one for its success; move on_success into it"
+NO_ON_SUCCESS_MESSAGE: Final = (
+    "with exactly_once, the task's own function is the one for its success; move on_success into it"
+)
 
-USE_ONCE: Final = (
+USE_ONCE_ADVICE: Final = (
     "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
 )
 """The advice for a body that is too slow. Without the pause, a task could commit on a new worker and on an old one."""
@@ -49,7 +51,7 @@ CELERY_ENCRYPTED: Final = "celery-encrypted"
 """These mean the same as CELERY, but keep an encrypted message from those receivers too."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
-MARK: Final = "$exactly_once"
+MARKER_KEY: Final = "$exactly_once"
 """It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""
 _LIMITS: Final = Limits()
 
@@ -67,7 +69,7 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
 
     `quiet` says that the body's success needs no announcement. It is left out if the payload leaves no room for it.
     """
-    result = {MARK: f"{task_id} {versions}", "payload": payload}
+    result = {MARKER_KEY: f"{task_id} {versions}", "payload": payload}
     marked = result | {"quiet": True}
     return marked if quiet and _fits(marked) else result
 
@@ -85,15 +87,15 @@ def awaits_body(task_id: str, result: str | None) -> bool:
 
 
 def _start_for(task_id: str) -> str:
-    return f'{{"{MARK}":"{task_id} '
+    return f'{{"{MARKER_KEY}":"{task_id} '
 
 
-def hands_back(task_id: str, value: object) -> bool:
+def is_hand_back_value(task_id: str, value: object) -> bool:
     """Whether a worker is about to hand the payload back with this value, which is not yet JSON."""
-    return isinstance(value, dict) and str(value.get(MARK)).startswith(task_id)
+    return isinstance(value, dict) and str(value.get(MARKER_KEY)).startswith(task_id)
 
 
-def versions_in(event: Event) -> str | None:
+def handed_back_versions(event: Event) -> str | None:
     """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
     start = _start_for(event.task_id)
     if event.result is None or not event.result.startswith(start):
@@ -101,17 +103,17 @@ def versions_in(event: Event) -> str | None:
     return event.result[len(start) : event.result.index('"', len(start))]
 
 
-def payload_in(event: Event) -> bytes:
+def handed_back_payload(event: Event) -> bytes:
     """Return the JSON of the payload that was handed back."""
     return bytes(_decode(event.result or "").payload)
 
 
-def is_quiet(event: Event) -> bool:
+def can_skip_announcement(event: Event) -> bool:
     """Whether the worker that has handed the payload back has found that a success needs no announcement."""
     return _decode(event.result or "").quiet
 
 
-def check_fits(name: str, versions: str, payload: object) -> None:
+def check_payload_fits(name: str, versions: str, payload: object) -> None:
     """Raise InvalidRequest if a payload cannot be handed back, because a result's limits are lower."""
     if not _fits(hand_back("0" * 32, versions, payload)):
         raise InvalidRequest(
@@ -150,7 +152,7 @@ def versions_of(handler: RegisteredHandler) -> str:
     return f"{handler.capability.handler_version} {handler.capability.payload_version}"
 
 
-def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
+def make_worker_handler(typed: RegisteredHandler) -> RegisteredHandler:
     """Return what a worker runs instead of the body. Raises InvalidConfiguration."""
     if typed.takes_context:
         raise InvalidConfiguration(
@@ -159,7 +161,7 @@ def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
-        encrypted.read(typed, bytes(payload), context.labels)
+        encrypted.read_payload(typed, bytes(payload), context.labels)
         return hand_back(context.task_id, versions_of(typed), payload)
 
     return dataclasses.replace(
@@ -183,7 +185,7 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Us
         if key_id_in(typed.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()
-        payload = encrypted.plain_payload(typed.capability.handler_version, payload_in(event))
+        payload = encrypted.decrypt_payload(typed.capability.handler_version, handed_back_payload(event))
         bound.arguments.update({name: typed.read(payload, event.labels) for name in names})
         if "tx" in signature.parameters:
             bound.arguments["tx"] = tx

@@ -34,7 +34,7 @@ class WorkOptions(NamedTuple):
     scheduler: str | None = None
 
 
-class Ignored(NamedTuple):
+class IgnoredSetting(NamedTuple):
     """A setting or an option that has no effect, with what to do about it."""
 
     reason: str
@@ -77,7 +77,7 @@ class Extension:
         """Return what the credential of `receiver work` needs for the framework."""
         return ()
 
-    def ignored(self, app: App, checked: Collection[str]) -> Iterable[Ignored]:
+    def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
         """Return what the framework accepts although it was meant for us. Settings named in `checked` are left out."""
         return ()
 

@@ -12,7 +12,7 @@ from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
 from receiver.app import exactly_once
 from receiver.flows.outcome import has_only_states
-from receiver.outbox.revoked import Lookup
+from receiver.outbox.revoked import RevocationLookup
 from receiver.records.revocations.rows import REVOKED, make_target
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.outcome import Word
     from receiver.app.back_pressure import BackPressure
     from receiver.app.definition import App
-    from receiver.outbox.revoked import Revoked
+    from receiver.outbox.revoked import RevocationReader
     from receiver.records.revocations.rows import Revocation
 
 
@@ -36,14 +36,14 @@ class AppGate:
         self.has_blocked: Callable[[], bool] | None = None
         """Whether a task waits for others with `after`. None unless the receiver of this process has the App as its
         handler. Every result is urgent then, because another handler can do anything with it."""
-        self.revoked: Revoked | None = None
+        self.revoked: RevocationReader | None = None
         """None in a worker without the application's database."""
         self.back_pressure: BackPressure | None = None
         """None unless the receiver of this process runs `exactly_once` bodies."""
 
-    def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> Lookup | None:
+    def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:
         """Return what can revoke a task."""
-        return Lookup(key, (make_target("key", key),), reach_s=0) if key else None
+        return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
     async def check(self, task: AssignedTask) -> Word | None:
         """Withdraw a revoked task. Safe to cancel."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.definition import App
-from receiver.app.extension import EXTENSIONS, Ignored
+from receiver.app.extension import EXTENSIONS, IgnoredSetting
 from receiver.encryption.keys import configured_keys, encrypts_all
 from receiver.setup.spelling import SETTINGS, similar_setting
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 
-def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[Ignored]:
+def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
     """Check the environment, the settings of a Django `project` or None, and the tasks of a handler that is an App."""
     of_project = {name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)}
     of_environment = {name: text for name in variables if (text := unless_blank(variables, name))}
@@ -30,7 +30,7 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
     return found
 
 
-def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[str, object]) -> Iterator[Ignored]:
+def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[str, object]) -> Iterator[IgnoredSetting]:
     given = {**of_environment, **of_project}
     for name in sorted(given.keys() - set(SETTINGS)):
         if (meant := similar_setting(name)) is None:
@@ -38,13 +38,13 @@ def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[st
         # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
         is_passed_on = meant in given and (given[meant] or name not in of_project or not given[name])
         if not is_passed_on:
-            yield Ignored(f"{name} is not a setting of Result Inbox", f"did you mean {meant}?")
+            yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {meant}?")
 
 
-def _invalid_encryption() -> Iterator[Ignored]:
+def _invalid_encryption() -> Iterator[IgnoredSetting]:
     """These are only read when a task is sent, so nothing else would report them now."""
     for read in (encrypts_all, configured_keys):
         try:
             read()
         except InvalidConfiguration as error:
-            yield Ignored(str(error), "correct it, or tasks cannot be sent")
+            yield IgnoredSetting(str(error), "correct it, or tasks cannot be sent")

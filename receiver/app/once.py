@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-MARK: Final = "_receiver_once"
+MARKER_ATTRIBUTE: Final = "_receiver_once"
 """The attribute in which the function that `once` returns refers to itself."""
 
-ATTEMPTS: Final = 10
+DEFAULT_MAX_ATTEMPTS: Final = 10
 """The default of `max_attempts` for such a task."""
 
 
 def is_wholly_once(function: object) -> bool:
     """A decorator around `once` copies the mark, but does not count, because it can have effects of its own."""
-    return function is not None and getattr(function, MARK, None) is function
+    return function is not None and getattr(function, MARKER_ATTRIBUTE, None) is function

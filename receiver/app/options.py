@@ -18,11 +18,11 @@ from orbit.sdk.timing import check_cron, doubt_about_zone, timing_of
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import written
 from orbit.sdk.usercode.standins import plain
-from receiver.app.queues import queue_name_of
-from receiver.app.retries import classes_of
+from receiver.app.queues import parse_queue_name
+from receiver.app.retries import parse_retry_on
 from receiver.app.signatures import check_payload
 from receiver.outbox import after
-from receiver.outbox.request import Options, check_names, row_of
+from receiver.outbox.request import Options, build_row, check_option_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -61,7 +61,7 @@ class TaskOptions(TaskDefaults, total=False):
     payload: object
 
 
-def app_defaults(given: object, where: str) -> TaskDefaults:
+def parse_app_defaults(given: object, where: str) -> TaskDefaults:
     """Check the defaults for all tasks of an app. Raises InvalidConfiguration, which begins with `where`."""
     if given is None:
         return {}
@@ -73,43 +73,43 @@ def app_defaults(given: object, where: str) -> TaskDefaults:
         raise InvalidConfiguration(f"{where}: cannot have {min(map(repr, unknown))}, only {', '.join(sorted(known))}")
     defaults: Any = dict(given)
     try:
-        defaults_of("task", defaults)
-        defaults["queue_name"] = queue_name_of(defaults.get("queue_name"))
-        defaults["retry_on"] = classes_of(defaults.get("retry_on"))
+        submission_defaults("task", defaults)
+        defaults["queue_name"] = parse_queue_name(defaults.get("queue_name"))
+        defaults["retry_on"] = parse_retry_on(defaults.get("retry_on"))
     except (InvalidRequest, InvalidConfiguration) as error:
         raise InvalidConfiguration(f"{where}: {error}") from None
     return cast("TaskDefaults", defaults)
 
 
-def defaults_of(name: str, options: TaskOptions) -> Options:
-    """Return the options that each submission starts with. Raises what `row_of` raises, so already at the import."""
-    check_names(options, TaskOptions.__annotations__)
+def submission_defaults(name: str, options: TaskOptions) -> Options:
+    """Return the options that each submission starts with. Raises what `build_row` raises, so already at the import."""
+    check_option_names(options, TaskOptions.__annotations__)
     if of_call := options.keys() & set(after.OPTIONS):
         raise TypeError(f"{min(of_call)} belongs in a submission, and not in @app.task")
     defaults = cast("Options", {key: one for key, one in options.items() if key not in (*_OF_SCHEDULE, *_OF_WORKER)})
-    row_of(name, None, "key", defaults)
+    build_row(name, None, "key", defaults)
     return defaults
 
 
-def merged(defaults: Options, given: Options) -> Options:
+def merge_options(defaults: Options, given: Options) -> Options:
     """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
     if fixed := given.keys() & _OF_WORKER:
         raise TypeError(f"{min(fixed)} is for the worker, so it belongs in @app.task, and not in a submission")
-    check_names(given, Options.__annotations__)
+    check_option_names(given, Options.__annotations__)
     if any(given.get(name) is not None for name in _STARTS):
         defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
     return {**defaults, **given}
 
 
-def ends_schedule(options: TaskOptions) -> bool:
+def switches_schedule_off(options: TaskOptions) -> bool:
     """Whether a definition switches its schedule off, as `cron=settings.NIGHTLY` can with None."""
     times = [options.get(name) for name in _TIMES if name in options]
     return bool(times) and all(one is None for one in times)
 
 
-def schedule_of(name: str, handler: RegisteredHandler, options: TaskOptions) -> dict[str, Any] | None:
+def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) -> dict[str, Any] | None:
     """Return the keyword arguments of `OrbitClient.schedule`, or None. Raises InvalidConfiguration."""
-    if not options.keys() & set(_OF_SCHEDULE) or ends_schedule(options):
+    if not options.keys() & set(_OF_SCHEDULE) or switches_schedule_off(options):
         return None
     if sum(options.get(time) is not None for time in _TIMES) != 1:
         raise InvalidConfiguration(f"task {name}: a schedule needs either cron or every_s")

@@ -15,7 +15,7 @@ from orbit.sdk.usercode.standins import plain
 DEFAULT_QUEUE: Final = "default"
 
 
-def queue_name_of(given: object) -> str:
+def parse_queue_name(given: object) -> str:
     """Read the option `queue_name`. Raises InvalidConfiguration."""
     if given is None:
         return DEFAULT_QUEUE
@@ -25,7 +25,7 @@ def queue_name_of(given: object) -> str:
     return name
 
 
-def names_of(given: object) -> tuple[str, ...]:
+def parse_queue_names(given: object) -> tuple[str, ...]:
     """Read the queues of a process: a text with commas, or several such texts. Raises InvalidConfiguration."""
     given = plain(given)
     texts = given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
@@ -36,7 +36,7 @@ def names_of(given: object) -> tuple[str, ...]:
     return tuple(names)
 
 
-def version_of(queue_name: str) -> str:
+def version_for_queue(queue_name: str) -> str:
     """Return the version of a handler that exists once for each queue. Stored tasks have it, so it never changes.
 
     Releases up to 0.4.0 have given v1 to the tasks of all queues.
@@ -48,13 +48,13 @@ def version_of(queue_name: str) -> str:
     return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
-def name_in_version(version: str) -> str | None:
-    """Return the queue whose name `version_of` has written out, or None."""
+def queue_name_in_version(version: str) -> str | None:
+    """Return the queue whose name `version_for_queue` has written out, or None."""
     version = plain_version(version)
     return version.removeprefix("queue.") if version.startswith("queue.") else None
 
 
-def check_known(wanted: Iterable[str], known: Collection[str]) -> None:
+def check_queues_exist(wanted: Iterable[str], known: Collection[str]) -> None:
     """Raise InvalidConfiguration for a queue that no task has, because the tasks that were meant would just wait."""
     for name in wanted:
         if name not in known:

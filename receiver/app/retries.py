@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
 
-Classes: TypeAlias = tuple[type[Exception], ...]
+ExceptionClasses: TypeAlias = tuple[type[Exception], ...]
 
 TASK_RAISED: Final = "TASK_RAISED"
 
@@ -35,7 +35,7 @@ class DeclaredFailure(WorkerFailure):
         self.error = error
 
 
-def classes_of(given: object) -> Classes:
+def parse_retry_on(given: object) -> ExceptionClasses:
     """Read the option: None, a class, or several. Raises InvalidConfiguration."""
     if given is None:
         return ()
@@ -55,12 +55,12 @@ def classes_of(given: object) -> Classes:
     return classes
 
 
-def may_retry(error: BaseException, classes: Classes) -> bool:
+def may_retry(error: BaseException, classes: ExceptionClasses) -> bool:
     """Whether an exception is of `retry_on`. A group is if all its members are."""
     return all(is_a(one, *classes) and not is_a(one, WorkerFailure, WorkerCancelled) for one in members(error))
 
 
-def retrying(handler: RegisteredHandler, classes: Classes) -> RegisteredHandler:
+def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> RegisteredHandler:
     """Return a handler that raises WorkerFailure for these exceptions. It needs no state of the worker's process."""
     if not classes:
         return handler
@@ -86,7 +86,9 @@ def retrying(handler: RegisteredHandler, classes: Classes) -> RegisteredHandler:
     return dataclasses.replace(handler, function=call, takes_context=True)
 
 
-def _raise_if_declared(error: Exception, classes: Classes, handler: RegisteredHandler, context: TaskContext) -> None:
+def _raise_if_declared(
+    error: Exception, classes: ExceptionClasses, handler: RegisteredHandler, context: TaskContext
+) -> None:
     """Raise the failure for an exception of `retry_on`, and log it as the runner logs any other."""
     own: list[Any] = [one for one in members(error) if is_a(one, WorkerFailure)]
     others = [one for one in members(error) if not is_a(one, WorkerFailure)]

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 _NAME_OF_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
 
 
-def handler_of(function: Callable[..., Any], name: str, version: str, payload_version: str) -> RegisteredHandler:
+def make_handler(function: Callable[..., Any], name: str, version: str, payload_version: str) -> RegisteredHandler:
     """Return a task's function in the form that a worker calls. Raises InvalidConfiguration.
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
@@ -55,12 +55,12 @@ def handler_of(function: Callable[..., Any], name: str, version: str, payload_ve
         kind = result_type(function)
         if handler.function is not function or not unwritable(kind):  # otherwise `register` has warned
             _check_result_type(f"task {name}", kind)
-    # Unlike a client, an app can submit no payload at all. So the default holds for every type; see `marking_none`.
+    # Unlike a client, an app can submit no payload at all. So the default holds for every type; see `label_explicit_none`.
     default = next(iter(inspect.signature(handler.function).parameters.values())).default
     return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
 
 
-def marking_none(handler: RegisteredHandler, options: Options) -> Options:
+def label_explicit_none(handler: RegisteredHandler, options: Options) -> Options:
     """Return the options for a payload that was given as None, so that the function gets None and not its default."""
     if handler.default is None or handler.default is inspect.Parameter.empty:
         return options
@@ -97,7 +97,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
         warn(f"payload of {name} would arrive changed: {change}")
 
 
-def with_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
+def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function for a success as a Router calls it, which is without the result."""
     if (name := _result_parameter(function)) is None:
         return function
@@ -146,7 +146,7 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     return [Decoder(one, exact=Decimal in classes_in(one, inside_models=True)) for one in declared or [Any]]
 
 
-def checking_result(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
+def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
     """Return a handler that calls `check_result` for what it returns, because only the worker has the value itself."""
 
     def checked(value: object) -> object:

@@ -31,7 +31,7 @@ _ALWAYS: Final = (
 _log: Final = get_logger(__name__)
 
 
-async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
+async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSettings:
     """Check the permissions, and return the settings with their subscription. Safe to cancel and to repeat.
 
     A subscription is only created if the queue has none. Otherwise, a mistyped RECEIVER_NAME would create a second one,

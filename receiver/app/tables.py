@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
 from receiver.app.extension import StartRefused
 from receiver.records.privileges import write_nothing
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,7 +26,7 @@ async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -
     missing, denied = [], []
     for table in tables:
         try:
-            await lanes.run(partial(write_nothing, table), budget_s=CALL_S)
+            await lanes.run(partial(write_nothing, table), budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
             if error.errno == NO_SUCH_TABLE:
                 missing.append(table.name)

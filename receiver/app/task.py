@@ -12,26 +12,26 @@ from msgspec import UNSET
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
 from receiver.app import encrypted, exactly_once
-from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
-from receiver.app.queues import queue_name_of
-from receiver.app.retries import classes_of, retrying
+from receiver.app.options import build_schedule, merge_options, submission_defaults, switches_schedule_off
+from receiver.app.queues import parse_queue_name
+from receiver.app.retries import parse_retry_on, with_retry_on
 from receiver.app.signatures import (
     check_payload,
-    checking_result,
-    handler_of,
-    marking_none,
+    label_explicit_none,
+    make_handler,
     result_decoder,
     result_readers,
-    with_result,
+    with_decoded_result,
+    with_result_check,
 )
 from receiver.encryption.keys import configured_keys, should_encrypt
 from receiver.flows.outcome import strip_outcome
 from receiver.handler.encryption_scope import has_decrypted
 from receiver.handler.router import STATES
-from receiver.outbox.keys import DJANGO_TASK, key_for
-from receiver.outbox.progress import result_of
-from receiver.outbox.request import by_payload, revocation_of, row_of
-from receiver.records.outbox.progress import parameters
+from receiver.outbox.keys import DJANGO_TASK, generate_key
+from receiver.outbox.progress import build_task_result
+from receiver.outbox.request import build_revocation, build_row, with_payload_comparison
+from receiver.records.outbox.progress import progress_parameters
 from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.request import Options
-    from receiver.records.outbox.core import TaskInsert
+    from receiver.records.outbox.sqlalchemy_insert import TaskInsert
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -74,9 +74,9 @@ class Task(Generic[T, R, F]):
         self._app, self._function = app, function
         self._on_success: Callable[..., Any] | None = None
         try:
-            self.queue_name = queue_name_of(options.get("queue_name"))
+            self.queue_name = parse_queue_name(options.get("queue_name"))
             """The name by which a process chooses this task; see `App.queues`."""
-            retry_on = classes_of(options.get("retry_on"))
+            retry_on = parse_retry_on(options.get("retry_on"))
         except InvalidConfiguration as error:
             raise InvalidConfiguration(f"task {name}: {error}") from None
         self.exactly_once = options.get("exactly_once", False)
@@ -84,27 +84,27 @@ class Task(Generic[T, R, F]):
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
         shown = exactly_once.without_tx(function) if self.exactly_once else function
-        typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        typed = make_handler(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
         self._typed = dataclasses.replace(typed, is_idempotent=options.get("idempotent") is True)
         self._retry_on = retry_on
         self.handler, self.body = self._forms_for(self._typed)
         """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""
-        self._defaults = defaults_of(name, options)
+        self._defaults = submission_defaults(name, options)
         self._check_exactly_once(options)
         self._encrypted = options.get("encrypted")
         if self._encrypted is not None:
             should_encrypt(name, self._encrypted)  # only for its check
-        self._schedule = schedule_of(name, self._typed, options)
+        self._schedule = build_schedule(name, self._typed, options)
         if self._schedule and options.get("payload", UNSET) is None:
-            self._schedule |= marking_none(self._typed, cast("Options", self._schedule))
-        self.ends_schedule = ends_schedule(options)
+            self._schedule |= label_explicit_none(self._typed, cast("Options", self._schedule))
+        self.ends_schedule = switches_schedule_off(options)
         """Whether `receiver work` deletes a schedule of this name."""
 
     @property
     def schedule(self) -> dict[str, Any] | None:
         """The keyword arguments of `OrbitClient.schedule`, or None without a schedule. Raises InvalidConfiguration."""
         is_encrypted = self._schedule is not None and should_encrypt(self.name, self._encrypted)
-        return encrypted.schedule(self._schedule) if self._schedule and is_encrypted else self._schedule
+        return encrypted.encrypt_schedule(self._schedule) if self._schedule and is_encrypted else self._schedule
 
     @schedule.setter
     def schedule(self, arguments: dict[str, Any] | None) -> None:
@@ -112,13 +112,13 @@ class Task(Generic[T, R, F]):
 
     def for_key(self, key_id: str) -> tuple[RegisteredHandler, UserFunction | None]:
         """Return `handler` and `body` for the calls that this key has encrypted. Not for applications."""
-        handler, body = self._forms_for(encrypted.for_key(self._typed, key_id))
-        return (handler if self.exactly_once else encrypted.decrypting(handler)), body
+        handler, body = self._forms_for(encrypted.handler_for_key(self._typed, key_id))
+        return (handler if self.exactly_once else encrypted.with_decryption(handler)), body
 
     def _forms_for(self, typed: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
-            return exactly_once.handing_back(typed), exactly_once.as_result_function(self._function, typed)
-        return retrying(checking_result(typed, cache(self._result_readers)), self._retry_on), None
+            return exactly_once.make_worker_handler(typed), exactly_once.as_result_function(self._function, typed)
+        return with_retry_on(with_result_check(typed, cache(self._result_readers)), self._retry_on), None
 
     def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
@@ -139,10 +139,10 @@ class Task(Generic[T, R, F]):
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
         payload, key, options = self._prepared(payload, key, options)
-        row = by_payload(row_of(self.name, payload, key, options), key)
-        from receiver.outbox.statement import statement_of  # a process that submits with Django needs no SQLAlchemy
+        row = with_payload_comparison(build_row(self.name, payload, key, options), key)
+        from receiver.outbox.statement import build_insert  # a process that submits with Django needs no SQLAlchemy
 
-        return statement_of(row)
+        return build_insert(row)
 
     def result(self, key: str, session: Session | Connection | SyncTransaction | None = None) -> TaskResult[R] | None:
         """Read the state and the result of the task with this key from your own tables. Return None if it has no row.
@@ -153,7 +153,7 @@ class Task(Generic[T, R, F]):
         if inspect.iscoroutine(rows):
             rows.close()
             raise TypeError(f"{self.name}: with an async session, call `await task.aresult(key, session)`")
-        return result_of(key, rows, self._decode)
+        return build_task_result(key, rows, self._decode)
 
     async def aresult(
         self, key: str, session: AsyncSession | AsyncConnection | Transaction | None = None
@@ -164,7 +164,7 @@ class Task(Generic[T, R, F]):
             rows = await self._app._aread_task(self.name, key)  # noqa: SLF001 - hidden from users only
         elif inspect.isawaitable(rows := self._read(key, session)):
             rows = await rows
-        return result_of(key, rows, self._decode)
+        return build_task_result(key, rows, self._decode)
 
     def cancel(self, key: str, session: Session | Connection | SyncTransaction | None = None) -> None:
         """Keep the task with this key from starting, if your transaction commits. A running attempt goes on.
@@ -192,8 +192,8 @@ class Task(Generic[T, R, F]):
         The result is decoded into the type of that parameter, or else into the type that the task returns.
         """
         if self.exactly_once:
-            raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS}")
-        self._route({"SUCCEEDED"}, with_result(function, self._function))
+            raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
+        self._route({"SUCCEEDED"}, with_decoded_result(function, self._function))
         self._on_success = function
         return function
 
@@ -204,21 +204,21 @@ class Task(Generic[T, R, F]):
 
     def _prepared(self, payload: Any, key: str | None, given: Options) -> tuple[Any, str, Options]:
         """Check a submission, and return its payload as it is stored, its key, and all its options."""
-        options = merged(self._defaults, given)  # first, because a payload's fields are often passed as options
+        options = merge_options(self._defaults, given)  # first, because a payload's fields are often passed as options
         if payload is None:
-            options = marking_none(self._typed, options)
+            options = label_explicit_none(self._typed, options)
         elif payload is UNSET:
             payload = None
         check_payload(self.name, self._typed, payload)
         self._check_exactly_once(options)
         is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(key)
-        key = key_for(self.name) if key is None else key
+        key = generate_key(self.name) if key is None else key
         typed = self._typed
         if is_encrypted:
-            payload, options = encrypted.submission(self.name, payload, str(plain(key)), options)
-            typed = encrypted.for_key(typed, configured_keys()[0].id)
+            payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
+            typed = encrypted.handler_for_key(typed, configured_keys()[0].id)
         if self.exactly_once:
-            exactly_once.check_fits(self.name, exactly_once.versions_of(typed), payload)
+            exactly_once.check_payload_fits(self.name, exactly_once.versions_of(typed), payload)
         return payload, key, options
 
     def _inherits_encryption(self, key: str | None) -> bool:
@@ -243,9 +243,11 @@ class Task(Generic[T, R, F]):
         key, queue_id = plain(key), self._defaults.get("queue_id")
         if session is None:
             return self._app._cancel_task(self.name, key, queue_id)  # noqa: SLF001 - hidden from users only
-        from receiver.outbox.statement import statement_before  # a process that writes with Django needs no SQLAlchemy
+        from receiver.outbox.statement import (
+            build_companion_statement,  # a process that writes with Django needs no SQLAlchemy
+        )
 
-        return session.execute(statement_before((revocations.INSERT, revocation_of(key, queue_id))))
+        return session.execute(build_companion_statement((revocations.INSERT, build_revocation(key, queue_id))))
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""
@@ -253,7 +255,7 @@ class Task(Generic[T, R, F]):
             return self._app._read_task(self.name, key)  # noqa: SLF001 - hidden from users only
         if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
             raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
-        wanted = parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
+        wanted = progress_parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
         from receiver.outbox.statement import PROGRESS  # a process that reads with Django needs no SQLAlchemy
 
         return execute(PROGRESS, wanted)

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 
 @asynccontextmanager
-async def working(runner: WorkerRunner, settings: Settings, shutdown: Shutdown, drain_s: float) -> AsyncIterator[None]:
+async def running_worker(
+    runner: WorkerRunner, settings: Settings, shutdown: Shutdown, drain_s: float
+) -> AsyncIterator[None]:
     """Run the worker until `shutdown`. Leaving the context waits for its drain, and raises the error that ended it.
 
     Whichever side ends first makes the other one drain, so that a supervisor restarts the whole process. If leaving is

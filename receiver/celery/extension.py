@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.permissions import Permission
     from receiver.app.definition import App
-    from receiver.app.extension import Companion, Ignored, WorkOptions
+    from receiver.app.extension import Companion, IgnoredSetting, WorkOptions
 
 _APP_MODULE: Final = "celery.app.base"
 """No Celery app can exist until this is imported."""
@@ -60,7 +60,7 @@ class CeleryExtension(Extension):
 
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
 
-    def ignored(self, app: App, checked: Collection[str]) -> Iterable[Ignored]:
+    def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
         """Check Celery's tasks, schedule and settings."""
         if app.celery is None:
             return ()

@@ -14,7 +14,7 @@ from receiver.observe.beat import BeatStore
 from receiver.observe.stalls.internal import find_cancelled_chords
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.rows import Outbox
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.restore.permanent_loss import PermanentLosses
 from receiver.settings import load_consume_settings
 
@@ -33,7 +33,7 @@ async def dismiss(settings: ConsumeSettings) -> None:
         chords = await dismiss_lost(lane, settings.credentials.queue_id)
         cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)
         chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
-        schedule = await BeatStore(lane, settings.scope, budget_s=CALL_S).dismiss()
+        schedule = await BeatStore(lane, settings.scope, budget_s=CALL_TIMEOUT_S).dismiss()
     if gone:
         say(f"at least {len(gone)} lost results")
     for one in found:

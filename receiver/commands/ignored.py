@@ -15,13 +15,13 @@ from receiver.django.installed import django_settings, is_django_app_ready
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.app.extension import Ignored
+    from receiver.app.extension import IgnoredSetting
     from receiver.config.retention import Retention
 
 _log: Final = get_logger(__name__)
 
 
-def ignored_with(handler: object) -> list[Ignored]:
+def ignored_with(handler: object) -> list[IgnoredSetting]:
     """Return the ignored ones for this process, whose handler can be None."""
     return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
 

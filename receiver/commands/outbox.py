@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from orbit.terminal.lines import Members
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
     from receiver.settings import Settings
 
 _OPEN: Final = (RowState.REFUSED, RowState.WAITING)
@@ -73,7 +73,7 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
     async with _opened(settings) as (lane, rows):
         blocked = await _blocked(settings, lane, rows, keys)
         discarded = [one.join.key for one in blocked if await repairs.discard(lane, one.join)]
-        if any(one.state == RowState.WAITING for one in await rows.keyed(*keys)):
+        if any(one.state == RowState.WAITING for one in await rows.find_by_keys(*keys)):
             say("a waiting task may already have reached Orbit; to find out, run: orbit task show --key KEY")
         await _decide(settings, lane, rows.discard, "discarded", keys, decided=discarded)
 
@@ -85,7 +85,7 @@ async def resubmit(settings: Settings) -> None:
         write_lines(f"resubmitted={await rows.resubmit()}")
 
 
-def members_of(entry: Entry) -> Members:
+def members_of(entry: OutboxEntry) -> Members:
     """Return the fields that are printed for a row of the outbox."""
     values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
     del values["due_at"], values["chosen_queue_id"]
@@ -96,7 +96,7 @@ def members_of(entry: Entry) -> Members:
 async def _opened(settings: Settings) -> AsyncIterator[tuple[Lane, Outbox]]:
     async with Lane(settings.dsn, name="receiver-outbox") as lane:
         rows = Outbox(lane, settings.credentials.queue_id)
-        if not await rows.readable():
+        if not await rows.is_readable():
             fail("the table receiver_outbox is missing, or the account may not read it; run: receiver migrate", FAILURE)
         yield lane, rows
 
@@ -108,7 +108,11 @@ def _require_one(keys: Sequence[str], *, everything: bool) -> None:
 
 async def _blocked(settings: Settings, lane: Lane, rows: Outbox, keys: Sequence[str]) -> list[Flow]:
     """Return the flows of this queue's blocked rows with these keys."""
-    own = {(one.key, one.queue_id) for one in await rows.own(await rows.keyed(*keys)) if one.state == RowState.BLOCKED}
+    own = {
+        (one.key, one.queue_id)
+        for one in await rows.without_other_queues(await rows.find_by_keys(*keys))
+        if one.state == RowState.BLOCKED
+    }
     flows = await FlowReader(lane, settings.credentials.queue_id).of_keys([key for key, _ in own])
     return [one for one in flows if (one.join.key, one.join.queue_id) in own]
 
@@ -116,7 +120,7 @@ async def _blocked(settings: Settings, lane: Lane, rows: Outbox, keys: Sequence[
 async def _decide(
     settings: Settings,
     lane: Lane,
-    change: Callable[[Sequence[Entry]], Awaitable[int]],
+    change: Callable[[Sequence[OutboxEntry]], Awaitable[int]],
     done: str,
     keys: Sequence[str],
     *,
@@ -125,12 +129,16 @@ async def _decide(
     """Change the open rows with these keys, or without keys all refused ones. Those in `decided` were blocked."""
     queue_id = settings.credentials.queue_id
     rows = Outbox(lane, queue_id)
-    named = [one for one in await rows.own(await rows.keyed(*keys)) if one.state in _OPEN and one.key not in decided]
+    named = [
+        one
+        for one in await rows.without_other_queues(await rows.find_by_keys(*keys))
+        if one.state in _OPEN and one.key not in decided
+    ]
     count = len(decided) + await change(named)
     await repairs.check_soon(lane, keys, queue_id)
     if not keys:
         async for page in rows.pages(RowState.REFUSED, before=await rows.now()):  # they can be refused again meanwhile
-            own = await rows.own(page)
+            own = await rows.without_other_queues(page)
             count += await change(own)
             await repairs.check_soon(lane, [one.key for one in own], queue_id)
     write_lines(f"{done}={count}")

@@ -17,9 +17,9 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, reach_embedded, read_settings, run, say
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.outbox.pruning import remove_entries
-from receiver.records.outbox.rows import CALL_S, Outbox
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.repair import RepairRefused
 from receiver.repair.prune.common import split_outbox_entries
 from receiver.repair.prune.dependencies import Dependencies
@@ -78,7 +78,7 @@ async def _remove_messages(dsn: DSN, older_than: timedelta, *, dry_run: bool) ->
     async with Lane(dsn, name="receiver-prune") as lane:
         messages = OldMessages(lane, older_than)
         try:
-            return await (messages.count() if dry_run else messages.remove(partial(lane.run, budget_s=CALL_S)))
+            return await (messages.count() if dry_run else messages.remove(partial(lane.run, budget_s=CALL_TIMEOUT_S)))
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
@@ -155,13 +155,13 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
             return None
         count, awaited = 0, Dependencies(lane, settings.credentials.queue_id)
         try:
-            async for done in rows.done(await rows.now() - older_than):
+            async for done in rows.prunable_pages(await rows.now() - older_than):
                 page = await awaited.removable_entries(done)
                 if dry_run:
                     count += len(page)
                     continue
-                for entries in await split_outbox_entries(Rows(lane, {}, CALL_S), page):
-                    count += await deleting.run(partial(remove_entries, entries), budget_s=CALL_S)
+                for entries in await split_outbox_entries(RowReader(lane, {}, CALL_TIMEOUT_S), page):
+                    count += await deleting.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
@@ -181,7 +181,7 @@ async def _cleaning_up(
     ):
         before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
         try:
-            yield client, lane, partial(deleting.run, budget_s=CALL_S), before
+            yield client, lane, partial(deleting.run, budget_s=CALL_TIMEOUT_S), before
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise

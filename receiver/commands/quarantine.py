@@ -39,8 +39,8 @@ from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import differing_members, explain_refusal
 from receiver.quarantine.retry import retry_event as apply_again
 from receiver.quarantine.rows import Quarantine
-from receiver.records.body import Body, body_of
-from receiver.records.quarantine import State
+from receiver.records.body import BodyState, classify_body
+from receiver.records.quarantine import QuarantineState
 from receiver.repair import results
 from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
 from receiver.settings import load_consume_settings, load_settings
@@ -73,7 +73,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
         entries = await with_discards(await rows.list_entries())
     with out.table(nothing="there are no refused events"):
         for entry in entries:
-            if everything or entry.state is State.OPEN:
+            if everything or entry.state is QuarantineState.OPEN:
                 out.members(_members(entry))
 
 
@@ -93,7 +93,7 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                     or damage("refused event", text, is_object=True)
                     or {"different_members": msgspec.Raw(msgspec.json.encode(differing_members(stored.event, text)))}
                 )
-                if body_of(stored.event, stored.sha256) is Body.CHANGED:
+                if classify_body(stored.event, stored.sha256) is BodyState.CHANGED:
                     said["detail"] = word(as_typed(CHANGED))
     last = {name: said.pop(name) for name in ("key", "handler") if name in said}  # scripts count the other fields
     Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
@@ -138,10 +138,10 @@ async def _store(
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
         entries = [] if delivery_ids else reversed(await rows.list_entries())
         states = await rows.read_states(delivery_ids) | {one.delivery_id: one.state for one in entries}
-        states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
-        chosen = delivery_ids or _with(State.OPEN, states)
+        states |= dict.fromkeys(await discards_of_orbit(_with(QuarantineState.OPEN, states)), QuarantineState.DISCARDED)
+        chosen = delivery_ids or _with(QuarantineState.OPEN, states)
         for delivery_id in chosen:
-            if states.get(delivery_id) is State.DISCARDED and not include_discarded:
+            if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
             elif "reason" not in (result := await _try(store, rows, delivery_id)):
                 stored.add(delivery_id)
@@ -193,12 +193,12 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
             say(
                 "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
             )
-    for one in _with(State.STORED, states):
+    for one in _with(QuarantineState.STORED, states):
         say(f"the result of delivery {one} is already stored, and a discard does not undo that")
     if cause is not None:
         write_lines(f"discarded={len(known)}")
     elif not remains:  # on stderr, because scripts know this form of the command without any output
-        for one in _with(State.DISCARDED, states):
+        for one in _with(QuarantineState.DISCARDED, states):
             say(f"the result of delivery {one} is discarded")
     if remains and not strict:
         say(remains)
@@ -303,7 +303,7 @@ async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, st
     return {"outcome": "unknown", "reason": _unknown(delivery_id)} if applied is None else {"outcome": applied.outcome}
 
 
-def _with(state: State, states: dict[str, State]) -> list[str]:
+def _with(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
     return [delivery_id for delivery_id, found in states.items() if found is state]
 
 

@@ -23,8 +23,8 @@ from receiver.commands.run import USAGE, fail, say
 from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import State
-from receiver.records.queries import CALL_S, Queries
+from receiver.records.quarantine import QuarantineState
+from receiver.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import SETTINGS_ERRORS, load_consume_settings
 from receiver.setup.subscribe import with_subscription
@@ -61,7 +61,7 @@ T = TypeVar("T")
 async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quarantine]]:
     """Open the tables of the configured receiver."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
-        yield Queries(lane, **settings.scope, budget_s=CALL_S), Quarantine(lane, **settings.scope)
+        yield Queries(lane, **settings.scope, budget_s=CALL_TIMEOUT_S), Quarantine(lane, **settings.scope)
 
 
 async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: str) -> T | None:
@@ -91,8 +91,8 @@ async def discards_of_orbit(delivery_ids: Collection[str]) -> set[str]:
 
 async def with_discards(entries: list[QuarantineEntry]) -> list[QuarantineEntry]:
     """Return the entries, with the state DISCARDED for each open one whose delivery was discarded in Orbit."""
-    discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is State.OPEN])
-    return [one._replace(state=State.DISCARDED) if one.delivery_id in discarded else one for one in entries]
+    discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is QuarantineState.OPEN])
+    return [one._replace(state=QuarantineState.DISCARDED) if one.delivery_id in discarded else one for one in entries]
 
 
 async def history_named(typed: str) -> CeleryHistory | None:

@@ -68,7 +68,7 @@ async def _reprocess(
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_essentials(lane)
-            if reason := await state.usable(lane):
+            if reason := await state.why_unusable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             if is_handler_named(function, await read_configured_handler(lane, settings) or ""):
                 say(

@@ -40,16 +40,16 @@ from receiver.observe.find import (
     summarize_event,
 )
 from receiver.observe.flow_problems import describe_progress
-from receiver.records.body import Body, body_of
+from receiver.records.body import BodyState, classify_body
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
-from receiver.records.quarantine import State
+from receiver.records.quarantine import QuarantineState
 from receiver.settings import load_settings
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
     from receiver.quarantine.rows import Quarantine
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
     from receiver.records.queries import Queries
     from receiver.settings import Settings
 
@@ -111,12 +111,12 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     async with open_tables(settings) as (queries, _):
         if (stored := await queries.event(event_id)) is None:
             _missing(settings, f"event {event_id}")
-    body = body_of(stored.event, stored.sha256)
+    body = classify_body(stored.event, stored.sha256)
     found = members_of(stored) | {"sha256": word(stored.sha256)}
     if ID_IN_TEXT in found:
         say("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
-    intact = body is not Body.CHANGED and ID_IN_TEXT not in found
-    said = {"intact": intact} | ({"pruned": True} if body is Body.PRUNED else {})
+    intact = body is not BodyState.CHANGED and ID_IN_TEXT not in found
+    said = {"intact": intact} | ({"pruned": True} if body is BodyState.PRUNED else {})
     found |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}
     Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
 
@@ -136,28 +136,30 @@ async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> Non
         queue_id = settings.credentials.queue_id
         if (flow := await FlowReader(lane, queue_id).find(typed)) is None:
             return
-        rows = await Outbox(lane, queue_id).keyed(flow.join.key or "")
+        rows = await Outbox(lane, queue_id).find_by_keys(flow.join.key or "")
     row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
     Printer(as_json).members(row | {"reason": word(describe_progress(flow))})
     await say_state(settings, typed)
     _missing(settings, f"task {printable(typed)}", known=True)
 
 
-async def _in_outbox(settings: Settings, key: str) -> Entry | None:
+async def _in_outbox(settings: Settings, key: str) -> OutboxEntry | None:
     """Return the outbox's row with this key, or None.
 
     A key can have two rows, one with a queue and one without. Then prefer a row that is not submitted.
     """
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
-        rows = await outbox.keyed(key)
+        rows = await outbox.find_by_keys(key)
         rows = await add_flow_progress(
-            FlowReader(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
+            FlowReader(lane, settings.credentials.queue_id),
+            await outbox.without_other_queues(rows) or rows,
+            members=True,
         )
     return min(rows, key=lambda one: one.state == RowState.SUBMITTED, default=None)
 
 
-async def _last_task(settings: Settings, queries: Queries, key: str, sent: Entry | None) -> str:
+async def _last_task(settings: Settings, queries: Queries, key: str, sent: OutboxEntry | None) -> str:
     """Return the id of the last task with this key that has a stored result, or an empty text."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -172,7 +174,7 @@ async def _last_task(settings: Settings, queries: Queries, key: str, sent: Entry
     return next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
 
 
-async def _story(sent: Entry) -> Members:
+async def _story(sent: OutboxEntry) -> Members:
     """Return the row of the outbox, and for a submitted task its state in Orbit."""
     found = entry_members(sent)
     if (task_id := sent.task_id) and (
@@ -186,7 +188,7 @@ async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> lis
     """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
     for one in await with_discards(await rows.search(task_id, key)):
-        cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is State.DISCARDED else "")
+        cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is QuarantineState.DISCARDED else "")
         failed.append(FailedResult(one.delivery_id, one.task_id, one.key, one.handler, cause))
     asking = partial(find_failed_results, task_id=task_id, key=key)
     failed = failed or await ask_orbit(asking, "it is not known whether Orbit has a failed result of this task") or []

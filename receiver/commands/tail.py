@@ -41,7 +41,7 @@ class Tail:
 
         The first call returns at most `first` events. Raises NotCommitted and TooLarge. Safe to cancel.
         """
-        newest = await self._queries.newest(PAGE_SIZE)
+        newest = await self._queries.newest_ids(PAGE_SIZE)
         if self._seen is None:
             chosen, missed = newest[:first], False
         else:

@@ -26,7 +26,7 @@ from receiver.commands.run import read_settings, run
 from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.settings import check_options, load_dsn, load_settings
 from receiver.setup.binding import none_if_unsupported
 
@@ -99,7 +99,7 @@ async def _wait(services: _Services, http: Address | None, requests: int | None)
 async def _outage_of_database(dsn: DSN) -> str | None:
     try:
         async with Lane(dsn, name="receiver-wait") as lane:
-            await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_S)
+            await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         if not error.kind.is_transient:
             raise

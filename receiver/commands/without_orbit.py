@@ -13,10 +13,10 @@ from orbit.sdk import InvalidConfiguration
 from receiver.config.retention import MESSAGES_VARIABLE
 from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, django_settings, is_django_app_ready
 from receiver.embedded.install import has_embedded_tables
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_inbox, receiver_outbox, receiver_state
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn
 from receiver.setup.spelling import similar_setting
 
@@ -62,7 +62,7 @@ def database_has_orbit() -> bool:
 
 async def _has_rows() -> bool:
     async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
-        rows = Rows(lane, {}, CALL_S)
+        rows = RowReader(lane, {}, CALL_TIMEOUT_S)
         for table in (receiver_state, receiver_inbox, receiver_outbox):
             if await rows.fetch_if_migrated(select_any(table.name)):
                 return True

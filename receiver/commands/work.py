@@ -28,8 +28,8 @@ from orbit.terminal.options import LONGEST_DRAIN
 from receiver.app.definition import App
 from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
-from receiver.app.start import declare_schedules, subscribed
-from receiver.app.worker import working
+from receiver.app.start import declare_schedules, ensure_subscription
+from receiver.app.worker import running_worker
 from receiver.commands.application import full_name, use_app
 from receiver.commands.errors import log_end
 from receiver.commands.ignored import describe_ambiguous_retention, warn_of_ignored
@@ -42,7 +42,7 @@ from receiver.django.config import APP_NAME, from_django, is_debug
 from receiver.django.installed import is_django_app_ready
 from receiver.encryption.keys import encrypts_all
 from receiver.handler.call import HANDLER_VARIABLE
-from receiver.outbox.revoked import Revoked
+from receiver.outbox.revoked import RevocationReader
 from receiver.settings import load_consume_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
@@ -167,7 +167,7 @@ async def _work(
 
     async def find() -> None:
         nonlocal settings
-        settings = await retry_while_unavailable(partial(subscribed, app, settings))
+        settings = await retry_while_unavailable(partial(ensure_subscription, app, settings))
 
     async def prepare(monitor: Monitor) -> None:
         for companion in companions:
@@ -182,17 +182,17 @@ async def _work(
             yield
             return
         began = True
-        gate_of(app).revoked = revoked = Revoked(monitor.lanes, settings.credentials.queue_id)
+        gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
-        monitor.relay.work_with(worker_of(app))
+        monitor.relay.use_worker(worker_of(app))
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
         monitor.restart_reason = stalled = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
             for companion in companions:
                 await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))
-            await stack.enter_async_context(working(app, settings, shutdown, drain_s))
+            await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s))
             await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stalled))
             yield
 

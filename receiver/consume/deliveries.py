@@ -16,7 +16,7 @@ from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE, awaits_body, versions_in
+from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE_ADVICE, awaits_body, handed_back_versions
 from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.attempts import GivingUp, Retrying
@@ -114,7 +114,9 @@ class DeliveryHandler:
                     self._report_failures(those, entries, decision, none_applied=self._tally.last_applied_at == applied)
                     if isinstance(decision.error, Discarded):
                         # A worker can die after a body has given up, and before it has told Orbit. No person would.
-                        given_up += [one.delivery_id for one in those if versions_in(one.event) in CELERY_BODIES]
+                        given_up += [
+                            one.delivery_id for one in those if handed_back_versions(one.event) in CELERY_BODIES
+                        ]
                     end(those, _exception_for_sdk(decision))
             await self._own_retries.discard(given_up)
         except asyncio.CancelledError as error:
@@ -157,7 +159,7 @@ class DeliveryHandler:
             return
         facts = _error_log_fields(error) | _event_log_fields(entry)
         if _is_slow_body(entry, error):
-            facts["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE}"
+            facts["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not for_outage:

@@ -27,7 +27,7 @@ from orbit.sdk import (
 from receiver.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
-from receiver.records.queries import CALL_S, Queries
+from receiver.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.setup.binding import read_database_identity
 from receiver.setup.startup import check_at_start
 
@@ -166,7 +166,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_S).view(self._task_id)
+        view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_TIMEOUT_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")
         if (view.state, view.last_event_id, view.applied_events) != (TaskState.CANCELLED, event_id, 1):

@@ -38,7 +38,7 @@ from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
 from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
-from receiver.records.quarantine import MOST
+from receiver.records.quarantine import MAX_EVENTS
 from receiver.repair import results
 from receiver.restore.deliveries import discarded_in_orbit, fetch_events
 from receiver.setup.binding import none_if_unsupported
@@ -144,7 +144,7 @@ class EarlyRetry:
             return set()
         unknown = {
             one.event_id: one.delivery_id
-            for one in await self._quarantine.list_open(2 * MOST)
+            for one in await self._quarantine.list_open(2 * MAX_EVENTS)
             # This is a stored format: in all releases, a detail begins with the class of the exception. The row may be
             # an older release's, which would not fill a column of its own.
             if one.delivery_id in delivery_ids and one.event_id and one.detail.startswith(NoRoute.__name__)

@@ -225,7 +225,7 @@ async def consume(
                     early.follow_requests(shutdown.drain),
                     mistakes,
                     relay.run(),
-                    relay.lead.run(allowance, shutdown.drain),
+                    relay.leadership.run(allowance, shutdown.drain),
                     raising,
                     allowance.close_spare(),
                 ]

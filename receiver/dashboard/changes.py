@@ -17,8 +17,8 @@ from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
 from receiver.observe.tasks.state import Action, DisplayState, Location
-from receiver.records.access import named
-from receiver.records.outbox.rows import CALL_S, Outbox
+from receiver.records.access import pyformat_sql
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.records.outbox.states import RowState
 from receiver.records.revocations import rows as revocations
 from receiver.repair.results import discard_results, retry_results
@@ -32,7 +32,7 @@ MAX_CONCURRENT_CALLS: Final = 4
 """More calls at a time would take the database's connections from the workers."""
 RESOLVED_AS_FAILED: Final = "RESOLVED_AS_FAILED"
 
-_REVOKE: Final = named(revocations.INSERT)
+_REVOKE: Final = pyformat_sql(revocations.INSERT)
 _CHANGED_MEANWHILE: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.IDEMPOTENCY_CONFLICT})
 
 
@@ -147,4 +147,4 @@ async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
         for one in tasks
     )
     if asked := [(_REVOKE, revocations.insert_parameters(one, queue_id)) for one in targets]:
-        await reader.lanes.run(lambda tx: tx.together(*asked), budget_s=CALL_S)
+        await reader.lanes.run(lambda tx: tx.together(*asked), budget_s=CALL_TIMEOUT_S)

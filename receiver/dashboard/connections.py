@@ -12,7 +12,7 @@ from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.records.access import if_migrated
-from receiver.records.state import CALL_S, embedded_queue
+from receiver.records.state import CALL_TIMEOUT_S, read_embedded_queue
 from receiver.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
 from receiver.setup.subscribe import with_subscription
 
@@ -74,4 +74,4 @@ def _no_orbit_message() -> str:
 
 
 async def _has_embedded_queue(lanes: LanePool) -> bool:
-    return await if_migrated(lanes.read(embedded_queue, budget_s=CALL_S)) is not None
+    return await if_migrated(lanes.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S)) is not None

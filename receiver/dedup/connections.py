@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
-from receiver.outbox.tenants import qualified
+from receiver.outbox.tenants import qualify_tables
 
 _DUPLICATE: Final = 1062
 _ADVICE: Final = {
@@ -145,7 +145,7 @@ def _is_sqlite(vendor: str) -> bool:
 @lru_cache(256)
 def _in_database(sql: str, database: str | None) -> str:
     """Keys stay in the configured database, even if the caller has changed to a tenant's."""
-    return qualified(sql, database.replace("%", "%%")) if database else sql
+    return qualify_tables(sql, database.replace("%", "%%")) if database else sql
 
 
 def _is_duplicate(error: BaseException | None) -> bool:

@@ -23,8 +23,8 @@ from orbit.sdk.runner.ending import call_to_end
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import once
-from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
-from receiver.app.retries import TASK_RAISED, classes_of, may_retry
+from receiver.app.queues import DEFAULT_QUEUE, parse_queue_name, version_for_queue
+from receiver.app.retries import TASK_RAISED, may_retry, parse_retry_on
 from receiver.django import outbox, sending, task_results
 from receiver.django.installed import RECEIVER_APP
 from receiver.django.project import app
@@ -41,8 +41,8 @@ from receiver.django.task_results import (
 )
 from receiver.handler.origin import NotDerivable
 from receiver.outbox import outages
-from receiver.outbox.keys import key_for
-from receiver.outbox.request import row_of
+from receiver.outbox.keys import generate_key
+from receiver.outbox.request import build_row
 
 if TYPE_CHECKING:
     from django.tasks import Task, TaskResult
@@ -101,7 +101,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
                 f"{where}: labels must be a dict of at most {most}, beside task and queue_name"
             )
         try:
-            self.retry_on = classes_of(self.options.get("retry_on"))
+            self.retry_on = parse_retry_on(self.options.get("retry_on"))
         except sdk.InvalidConfiguration as error:
             raise api.InvalidTaskBackend(f"{where}: {error}") from None
         self._tasks = {name: _task_of(_queue_for(name)) for name in self.queues}
@@ -111,7 +111,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if not apps.is_installed(RECEIVER_APP):
             return [checks.Error(f'TASKS[{self.alias!r}] needs "{RECEIVER_APP}" in INSTALLED_APPS', id="receiver.E001")]
         try:
-            row_of(DJANGO_TASK_HANDLER, None, "key", self._options("task", "queue"))
+            build_row(DJANGO_TASK_HANDLER, None, "key", self._options("task", "queue"))
         except (sdk.InvalidRequest, TypeError) as error:
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
         return []
@@ -147,13 +147,13 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
         if once.is_wholly_once(task.func):
-            options = {"max_attempts": once.ATTEMPTS, **options, "idempotent": True}
+            options = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **options, "idempotent": True}
         try:
             # With empty QUEUES, Django allows any name, which no worker could know.
             self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
         except outbox.NoTransaction as refused:
             # Unlike `submit`, `enqueue` needs no transaction.
-            outages.repeat(partial(sending.commit, refused.row))
+            outages.retry_during_outage(partial(sending.commit, refused.row))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -170,7 +170,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
 def _queue_for(name: object) -> str:
     """Return the app's queue for one of Django, which also allows names that `--queues` cannot have."""
     with suppress(sdk.InvalidConfiguration):
-        return queue_name_of(name)
+        return parse_queue_name(name)
     return DEFAULT_QUEUE
 
 
@@ -181,7 +181,7 @@ def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
     """
     with _DEFINING:
         if queue_name not in _TASKS:
-            options: Any = {"queue_name": queue_name, "version": version_of(queue_name)}
+            options: Any = {"queue_name": queue_name, "version": version_for_queue(queue_name)}
             _TASKS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
         return _TASKS[queue_name]
 
@@ -189,7 +189,7 @@ def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
 def _key_for(path: str) -> str:
     """Return the key of a task. `enqueue` cannot be given one, so where none can be derived, it only warns."""
     try:
-        return key_for(path)
+        return generate_key(path)
     except NotDerivable as error:
         warn(f"{error}, which takes an @app.task")
         return new_id()
@@ -218,7 +218,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
-        with outages.waiting(outages.Waiter(context.cancelled.wait)):
+        with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
             value = call_to_end(attempt, partial(result.task.call, *first, *result.args, **result.kwargs))
         if attempt is not None:
             attempt.transactions.reopen()  # for the receivers of `task_finished`

@@ -17,22 +17,22 @@ from receiver.django.installed import (
     receiver_name,
 )
 from receiver.outbox import after, tenants
-from receiver.outbox.activity import note_write
-from receiver.outbox.request import QUEUE_VARIABLE, row_of
+from receiver.outbox.poll_timer import note_write
+from receiver.outbox.request import QUEUE_VARIABLE, build_row
 from receiver.records.outbox.inserts import insert_for, outbox_advice, query_for_keys
-from receiver.records.outbox.progress import parameters
+from receiver.records.outbox.progress import progress_parameters
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 __all__ = ["submit"]
 
 _HANDLER: Final = "%(handler)s"
 _CHECKED_HANDLER: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER}, NULL)"
-"""See `tenants.is_refused`. Some servers write the names of databases in lower case."""
+"""See `tenants.is_wrong_database_error`. Some servers write the names of databases in lower case."""
 # Django's checks import urls.py before any migration, and that module may be the sender.
 _MIGRATE: Final = "`python manage.py migrate receiver --skip-checks`"
 
@@ -54,8 +54,8 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
 
 
 def build_project_row(handler: str, payload: object, key: str, options: Options) -> dict[str, Any]:
-    """Call `row_of` with the queue of Django's settings."""
-    return row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
+    """Call `build_row` with the queue of Django's settings."""
+    return build_row(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
 
 
 def in_transaction() -> bool:
@@ -63,7 +63,7 @@ def in_transaction() -> bool:
     return has_transaction(connections[database_alias()])
 
 
-def write(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
+def write(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> None:
     """Execute the INSERT of a row in Django's open transaction. Raises as `submit` does."""
     connection = connections[database_alias()]
     _require_mysql(connection)
@@ -77,15 +77,15 @@ def write(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     insert(row, connection, before)
 
 
-def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] = ()) -> None:
+def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite] = ()) -> None:
     """Execute `before`, and the INSERT of a row if there is one, on a connection of Django."""
     if row is None:
         execute(before, connection)
         return
-    if keys := after.keys_to_find(row):
+    if keys := after.required_keys(row):
         with connection.cursor() as cursor:
             cursor.execute(_for_outbox(query_for_keys(keys, row["queue_id"]), connection), ())
-            after.require_found(keys, cursor.fetchall())
+            after.check_keys_exist(keys, cursor.fetchall())
     database, sql = configured_database_name(connection), insert_for(row)
     if _is_shared() is not None or not database:
         execute([*before, (sql, row)], connection)
@@ -93,14 +93,14 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] 
         try:
             execute([*before, (sql.replace(_HANDLER, _CHECKED_HANDLER), row | {"database": database})], connection)
         except IntegrityError as error:
-            if not tenants.is_refused(error):
+            if not tenants.is_wrong_database_error(error):
                 raise
             execute([(sql, row)], connection)
             tenants.warn_once(_current_database(connection), database)
     note_write()
 
 
-def execute(writes: Sequence[Write], connection: Any) -> None:
+def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
     """Execute statements on a connection of Django, and add advice to their errors."""
     _require_mysql(connection)
     try:
@@ -118,12 +118,12 @@ def _for_outbox(sql: str, connection: Any) -> str:
     if not _is_shared():
         return sql
     if not (database := configured_database_name(connection)):
-        raise ImproperlyConfigured(f"{tenants.VARIABLE} needs a NAME in DATABASES[{database_alias()!r}]")
-    return tenants.qualified(sql, database.replace("%", "%%"))
+        raise ImproperlyConfigured(f"{tenants.SHARED_OUTBOX_VARIABLE} needs a NAME in DATABASES[{database_alias()!r}]")
+    return tenants.qualify_tables(sql, database.replace("%", "%%"))
 
 
 def _is_shared() -> bool | None:
-    return tenants.is_shared(getattr(settings, tenants.VARIABLE, None))
+    return tenants.is_shared(getattr(settings, tenants.SHARED_OUTBOX_VARIABLE, None))
 
 
 def _current_database(connection: Any) -> str:
@@ -143,5 +143,5 @@ def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]
     """Execute the query of `receiver.records.outbox.progress`."""
     connection = connections[database_alias()]
     with connection.cursor() as cursor:
-        cursor.execute(_for_outbox(query, connection), parameters(receiver_name(), handler, key))
+        cursor.execute(_for_outbox(query, connection), progress_parameters(receiver_name(), handler, key))
         return list(cursor.fetchall())

@@ -10,11 +10,11 @@ from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.db import connections
 
 from receiver.app.definition import App
-from receiver.app.options import app_defaults
+from receiver.app.options import parse_app_defaults
 from receiver.django import outbox
 from receiver.django.installed import DEFAULTS_SETTING, database_alias, receiver_name
-from receiver.outbox.request import QUEUE_VARIABLE, by_payload, revocation_of
-from receiver.records.outbox.progress import query
+from receiver.outbox.request import QUEUE_VARIABLE, build_revocation, with_payload_comparison
+from receiver.records.outbox.progress import progress_query
 from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
@@ -31,11 +31,11 @@ class DjangoApp(App):
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task inside `atomic`."""
-        outbox.write(by_payload(outbox.build_project_row(name, payload, key, options), key))
+        outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
         """Write a revocation with Django's connection, in its transaction if it has one."""
-        values = revocation_of(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
+        values = build_revocation(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
         outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
@@ -44,7 +44,7 @@ class DjangoApp(App):
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
         """Read a task's progress with Django's connection."""
-        return outbox.read_progress(query(), name, key)
+        return outbox.read_progress(progress_query(), name, key)
 
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
         """Read in the thread in which Django's ORM would. After a cancellation, the query ends there."""
@@ -54,7 +54,7 @@ class DjangoApp(App):
         """Read the setting. A module with tasks can also be imported without any settings, as by Sphinx."""
         if not (settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)):
             return {}
-        return app_defaults(getattr(settings, DEFAULTS_SETTING, None), DEFAULTS_SETTING)
+        return parse_app_defaults(getattr(settings, DEFAULTS_SETTING, None), DEFAULTS_SETTING)
 
     def _receiver_name(self) -> str:
         return receiver_name()

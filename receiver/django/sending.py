@@ -18,8 +18,8 @@ from django.db import Error, InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
 from receiver.django.installed import database_alias
-from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
-from receiver.records.outbox.inserts import Write
+from receiver.outbox.connections import ANSWER_TIMEOUT_S, LOCK_TIMEOUT_S, OwnConnections
+from receiver.records.outbox.inserts import CompanionWrite
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ class DjangoConnections(OwnConnections):
         settings = connections.settings[database_alias()]
         self.database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # tests change the name
 
-    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
         """Like `commit`, but a lost connection raises `failure`."""
         with _unconfirmed_as(failure):
             self._run(partial(self.commit, row, before))
@@ -50,7 +50,7 @@ class DjangoConnections(OwnConnections):
             _set_deadlines(connection)
         return connection
 
-    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
+    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite]) -> None:
         outbox.insert(row, connection, before)
 
     def _run(self, function: Callable[[], T]) -> T:
@@ -60,7 +60,7 @@ class DjangoConnections(OwnConnections):
             return thread.submit(function).result()
 
 
-def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
     """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
     if _on_loop():
         _beside_loop(row, failure, before)
@@ -68,7 +68,7 @@ def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[
         _write(row, failure, before)
 
 
-def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
+def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
     connection = connections[database_alias()]
     if connection.connection is not None and not before:  # several statements need a transaction of our own
@@ -84,7 +84,7 @@ def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     DjangoConnections().commit(row, before)
 
 
-def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write]) -> None:
+def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite]) -> None:
     if outbox.in_transaction():
         outbox.write(row, before)
     else:
@@ -92,7 +92,7 @@ def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequenc
             commit(row, before)
 
 
-def _beside_loop(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write]) -> None:
+def _beside_loop(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite]) -> None:
     """Only a thread that waits in `async_to_sync` can have a transaction."""
     job = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
@@ -122,11 +122,13 @@ def _is_plain(connection: Any) -> bool:
 def _set_deadlines(connection: Any) -> None:
     """Open the connection with our deadlines, or with the application's if those are shorter."""
     options = connection.settings_dict["OPTIONS"]
-    ours = {"connect_timeout": LOCK_S, "read_timeout": ANSWER_S, "write_timeout": ANSWER_S}
+    ours = {"connect_timeout": LOCK_TIMEOUT_S, "read_timeout": ANSWER_TIMEOUT_S, "write_timeout": ANSWER_TIMEOUT_S}
     deadlines = {name: min(seconds, options.get(name) or seconds) for name, seconds in ours.items()}
     connection.settings_dict["OPTIONS"] = options | deadlines
     with connection.cursor() as cursor:
-        cursor.execute("SET SESSION innodb_lock_wait_timeout = %s, lock_wait_timeout = %s", [LOCK_S, LOCK_S])
+        cursor.execute(
+            "SET SESSION innodb_lock_wait_timeout = %s, lock_wait_timeout = %s", [LOCK_TIMEOUT_S, LOCK_TIMEOUT_S]
+        )
 
 
 @contextmanager

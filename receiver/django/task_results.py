@@ -11,12 +11,12 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from receiver.app.encrypted import plain_payload
+from receiver.app.encrypted import decrypt_payload
 from receiver.django.installed import DJANGO_TASK_HANDLER as DJANGO_TASK_HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import Api, api_of
 from receiver.flows.outcome import strip_outcome
-from receiver.outbox.request import task_in
+from receiver.outbox.request import decode_request
 from receiver.records.outbox import progress
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ UNKNOWN_WORKER: Final = "unknown"
 _ABORTED: Final = "receiver.django.tasks.Aborted"
 _UNKNOWN: Final = "receiver.django.tasks.OutcomeUnknown"
 
-_RESULT_QUERY: Final = progress.query(with_request=True)
+_RESULT_QUERY: Final = progress.progress_query(with_request=True)
 
 
 class Enqueued(msgspec.Struct, kw_only=True):
@@ -124,14 +124,16 @@ def error_of(path: str, text: str) -> dict[str, str]:
 
 def read(api: Api, result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` and `decrypt` raise."""
-    if (found := progress.furthest(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id)))) is None:
+    if (
+        found := progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id)))
+    ) is None:
         raise api.TaskResultDoesNotExist(result_id)
-    sent = task_in(found.request or "", "")
-    call = msgspec.json.decode(plain_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)
+    sent = decode_request(found.request or "", "")
+    call = msgspec.json.decode(decrypt_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)
     result = ready(api, key, call)
     if (event := found.event) is not None:
         return finished(api, result, _ended(strip_outcome(event)))
-    if found.set_aside:
+    if found.is_set_aside:
         error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
         return replace(result, status=api.base.TaskResultStatus.FAILED, errors=[api.base.TaskError(**error)])
     return result

@@ -13,9 +13,15 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import EmbeddedFailed, ServerProcess
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import RowReader, if_migrated, sql
 from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
-from receiver.records.state import CALL_S, FORGET_OTHER_QUEUES, RECEIVED_QUEUES, embedded_queue, note_embedded
+from receiver.records.state import (
+    CALL_TIMEOUT_S,
+    FORGET_OTHER_QUEUES,
+    RECEIVED_QUEUES,
+    read_embedded_queue,
+    write_embedded_queue,
+)
 from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
 
 if TYPE_CHECKING:
@@ -48,12 +54,14 @@ def refuse_separate_url(variables: Mapping[str, str]) -> None:
 
 def read_embedded_queue_id(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
-    return _on_lane(variables, lambda lane: if_migrated(lane.read(embedded_queue, budget_s=CALL_S)))
+    return _on_lane(variables, lambda lane: if_migrated(lane.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S)))
 
 
 def has_embedded_tables(variables: Mapping[str, str]) -> bool:
     """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
-    return bool(_on_lane(variables, lambda lane: Rows(lane, {}, CALL_S).fetch(_HAS_TABLE, name=FENCE_TABLE)))
+    return bool(
+        _on_lane(variables, lambda lane: RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_HAS_TABLE, name=FENCE_TABLE))
+    )
 
 
 def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
@@ -76,26 +84,26 @@ def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
 
 def forget_embedded(variables: Mapping[str, str]) -> None:
     """Record that the database has no embedded Orbit. Its tables stay."""
-    _commit(variables, partial(note_embedded, queue_id=None))
+    _commit(variables, partial(write_embedded_queue, queue_id=None))
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
-    if await transaction.fetch(RECEIVED_QUEUES) and await embedded_queue(transaction) is None:
+    if await transaction.fetch(RECEIVED_QUEUES) and await read_embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
 
 
 async def _take_over(transaction: Transaction, queue_id: str) -> None:
-    if await embedded_queue(transaction) == queue_id:
+    if await read_embedded_queue(transaction) == queue_id:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
     # A relay only sends a task that names no queue if no other queue has a receiver in its database.
     await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
-    await note_embedded(transaction, queue_id)
+    await write_embedded_queue(transaction, queue_id)
 
 
 def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:
-    return _on_lane(variables, lambda lane: lane.run(work, budget_s=CALL_S))
+    return _on_lane(variables, lambda lane: lane.run(work, budget_s=CALL_TIMEOUT_S))
 
 
 def _on_lane(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:

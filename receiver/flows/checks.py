@@ -20,9 +20,9 @@ import msgspec
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.flows import joins
 from receiver.outbox import after
-from receiver.outbox.activity import note_write
 from receiver.outbox.outcome import DAMAGED
-from receiver.records.access import Rows
+from receiver.outbox.poll_timer import note_write
+from receiver.records.access import RowReader
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState, after_join_id
 from receiver.records.outbox import blocked, successors, transitions
@@ -57,7 +57,7 @@ class JoinChecker:
         compare: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._lanes = lanes
-        self._rows = Rows(lanes, {}, CALL_S)
+        self._rows = RowReader(lanes, {}, CALL_S)
         self._queue_id = queue_id
         self._names = names
         self._compare = compare
@@ -72,15 +72,15 @@ class JoinChecker:
             # In a transaction of its own, because a join is locked before its row. If the next one fails, the row is
             # due again later.
             due += await self._lanes.run(partial(_claim, queue_id), budget_s=CALL_S)
-        urgent = map(blocked.Due._make, await self._rows.fetch(blocked.URGENT, own=self._queue_id))
+        urgent = map(blocked.DueRow._make, await self._rows.fetch(blocked.URGENT, own=self._queue_id))
         await self._check_all(list(dict.fromkeys([*urgent, *due])))
         return len(due)
 
     async def check(self, key: str, queue_id: str) -> None:
         """Check one row, whether or not it is due. Raises DatabaseError. Safe to cancel and to repeat."""
-        await self._check_all([blocked.Due(key, queue_id, new_bytes=1)])
+        await self._check_all([blocked.DueRow(key, queue_id, new_bytes=1)])
 
-    async def _check_all(self, rows: Sequence[blocked.Due]) -> None:
+    async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
         """Raise the first error, but only after all other rows have had their turn."""
         sizes = {join.id: join.size for join in await lookups.fetch_by_ids(self._rows, [row.join_id for row in rows])}
         groups = deque(_in_groups(rows, sizes))
@@ -97,7 +97,7 @@ class JoinChecker:
         if failure is not None:
             raise failure
 
-    async def _check(self, rows: Sequence[blocked.Due], tx: Transaction) -> bool:
+    async def _check(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
         """Check one of `_in_groups`, and return whether a task was released."""
         queue_id, by_id = rows[0].queue_id, {row.join_id: row for row in rows}
         if rows[0].new_bytes:
@@ -127,24 +127,24 @@ class JoinChecker:
         return bool(released)
 
 
-async def _claim(queue_id: str, tx: Transaction) -> list[blocked.Due]:
-    rows = [blocked.Due._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
+async def _claim(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
+    rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
     return rows
 
 
-def _in_groups(rows: Iterable[blocked.Due], sizes: Mapping[str, int | None]) -> Iterator[list[blocked.Due]]:
+def _in_groups(rows: Iterable[blocked.DueRow], sizes: Mapping[str, int | None]) -> Iterator[list[blocked.DueRow]]:
     """Divide rows among transactions. New ones stay apart, so that each transaction locks all its joins at once."""
-    alike: dict[tuple[str, bool], list[blocked.Due]] = defaultdict(list)
+    alike: dict[tuple[str, bool], list[blocked.DueRow]] = defaultdict(list)
     for row in rows:
         alike[row.queue_id, bool(row.new_bytes)].append(row)
     for some in alike.values():
-        group: list[blocked.Due] = []
+        group: list[blocked.DueRow] = []
         members = 0
         for row in some:
             size = row.new_bytes // _KEY_BYTES or sizes.get(row.join_id) or 0
-            if group and (members + size > _MEMBERS or len(group) == blocked.ROWS):
+            if group and (members + size > _MEMBERS or len(group) == blocked.MAX_ROWS_PER_ROUND):
                 yield group
                 group, members = [], 0
             group.append(row)
@@ -152,12 +152,12 @@ def _in_groups(rows: Iterable[blocked.Due], sizes: Mapping[str, int | None]) -> 
         yield group
 
 
-async def _begin(tx: Transaction, join: Join, row: blocked.Due) -> None:
+async def _begin(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
     """Move a row's keys into its locked join, unless another process has done so, or has locked the row."""
     this = {"key": row.key, "queue_id": row.queue_id}
     found = await tx.fetch(blocked.TRY_LOCK_KEYS, this)
     try:
-        wanted = after.decode(found[0][0]) if found else None
+        wanted = after.decode_after(found[0][0]) if found else None
     except msgspec.MsgspecError:
         await tx.execute(transitions.REFUSE_BLOCKED, {**this, "reason": DAMAGED.reason})
         wanted = None
@@ -170,7 +170,7 @@ async def _begin(tx: Transaction, join: Join, row: blocked.Due) -> None:
     keys = sorted(set(wanted.keys))
     await tx.together(
         (changes.BEGIN_AFTER, {**this, "id": join.id, "any_end": wanted.any_end, "run": run, "size": len(keys)}),
-        (transitions.CUT_KEYS, this),
+        (transitions.REMOVE_AFTER_KEYS, this),
     )
     for start in range(0, len(keys), joins.MEMBERS_AT_ONCE):
         some = keys[start : start + joins.MEMBERS_AT_ONCE]
@@ -204,4 +204,4 @@ def _state_of(in_outbox: str | None, reason: str | None, in_view: str | None) ->
         return in_view
     if reason == successors.RESULT_DISCARDED:
         return "DISCARDED"
-    return in_outbox.upper() if Progress(in_outbox, reason, None, None, None, None).set_aside else PENDING
+    return in_outbox.upper() if Progress(in_outbox, reason, None, None, None, None).is_set_aside else PENDING

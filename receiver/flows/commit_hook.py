@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary, proxy
 from receiver.flows import joins
 from receiver.flows.decision import should_update_member
 from receiver.flows.outcome import has_outcome, parse_result
-from receiver.outbox.activity import note_write
+from receiver.outbox.poll_timer import note_write
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
 from receiver.records.outbox import successors, transitions
@@ -128,7 +128,7 @@ class _Conclusion:
         """Return the reports for the joins that wait for these events, and what lets their keys' rows name them."""
         events: dict[str, Event] = {}
         for event in self.keyed:
-            for key in filter(None, (event.key, event.labels.get(successors.LABEL))):
+            for key in filter(None, (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL))):
                 if key not in events or should_update_member(events[key].state, event.state):
                     events[key] = event
         followed = {key for key, one in events.items() if key != one.key or (one.retry_of and one.state == SUCCEEDED)}
@@ -136,7 +136,7 @@ class _Conclusion:
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
         for join_id, key, in_outbox, reason in rows:
-            if Progress(in_outbox, reason, None, None, None, None).set_aside:
+            if Progress(in_outbox, reason, None, None, None, None).is_set_aside:
                 continue  # the result is that of another task with the same key
             reports[join_id][key] = joins.MemberUpdate(events[key].state)
             if in_outbox == RowState.WAITING:
@@ -147,7 +147,7 @@ class _Conclusion:
 
 def _follow(key: str, event: Event) -> BoundStatement:
     about = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
-    return transitions.FOLLOW, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
+    return transitions.POINT_TO_TASK, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
 
 def _states_of(ends: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:

@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from receiver.outbox.keys import derived_key
+from receiver.outbox.keys import derive_key
 from receiver.records.joins.states import FAILED, MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState
 
 
 def failure_key(key: str) -> str:
     """Return the key of the task that tells Celery of a chord's failure, for the key of the chord's blocked row."""
-    return derived_key(f"failure of {key}")
+    return derive_key(f"failure of {key}")
 
 
 def should_update_member(old: str | None, new: str) -> bool:

@@ -17,7 +17,7 @@ import msgspec
 
 from orbit.protocol.errors import InvalidJSON
 from receiver.flows.decision import failure_key, next_state, should_update_member, with_updated_counts
-from receiver.outbox.request import task_in
+from receiver.outbox.request import decode_request
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
 from receiver.records.outbox import blocked, transitions
@@ -139,6 +139,6 @@ async def send_failure(tx: Transaction, join: Join) -> None:
 
 def _head_start_s(request: bytes, join: Join) -> int:
     try:
-        return head_start_s(task_in(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
+        return head_start_s(decode_request(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
     except (InvalidJSON, msgspec.MsgspecError):
         return 1  # the relay refuses a damaged row, and says so

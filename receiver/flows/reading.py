@@ -12,7 +12,7 @@ import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
 from receiver.outbox import after
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.joins import lookups
 from receiver.records.joins.states import (
@@ -28,7 +28,7 @@ from receiver.records.joins.states import (
     chord_join_id,
 )
 from receiver.records.outbox import blocked
-from receiver.records.outbox.rows import CALL_S, GROUPS, MOST, NAMED
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, STATES_AND_QUEUES
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import FAILED_STEPS
@@ -88,7 +88,7 @@ class Flow(NamedTuple):
         )
 
 
-def _flow_of(row: blocked.Names, join: Join | None) -> Flow:
+def _flow_of(row: blocked.BlockedNames, join: Join | None) -> Flow:
     """Without a join of its own, nothing is known of the row's members."""
     if join is None or join.state not in OPEN_JOIN_STATES:
         join = Join(row.join_id, row.key, row.queue_id, False, _NO_RUN, None, 0, 0, 0, JoinState.WAITING)
@@ -117,14 +117,14 @@ class FlowReader:
     The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
     """
 
-    def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_S) -> None:
-        self._rows = Rows(lane, {}, budget_s)
+    def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_TIMEOUT_S) -> None:
+        self._rows = RowReader(lane, {}, budget_s)
         self._fetch = self._rows.fetch_if_migrated
         self._queue_id = queue_id
 
-    async def overview(self, *, described: int = NAMED) -> FlowOverview | None:
+    async def overview(self, *, described: int = MAX_NAMED) -> FlowOverview | None:
         """Return the flows that are not over, or None if there are none. The first few of each kind are described."""
-        groups = await self._fetch(GROUPS)
+        groups = await self._fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
             return await self._without_tables(queues) if queues else None
@@ -132,10 +132,10 @@ class FlowReader:
         if not queues and not lost:
             return None
         stuck = await self._stuck()
-        ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MOST)
-        unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=one, most=MOST))[0] for one in queues]
+        ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
+        unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=one, most=MAX_ROWS))[0] for one in queues]
         return FlowOverview(
-            waiting=min(waiting + sum(new for new, _ in unchecked), MOST),
+            waiting=min(waiting + sum(new for new, _ in unchecked), MAX_ROWS),
             held=await self.describe_first([one for one in stuck if not one.chord], described),
             failed=await self.describe_first([one for one in stuck if one.chord], described),
             lost=await self.describe_first(lost, described),
@@ -143,13 +143,13 @@ class FlowReader:
         )
 
     async def _without_tables(self, queues: Sequence[str]) -> FlowOverview:
-        rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=one, most=MOST))[0] for one in queues]
+        rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=one, most=MAX_ROWS))[0] for one in queues]
         waiting, age_s = sum(count for count, _ in rows), max(age_s for _, age_s in rows)
-        return FlowOverview(waiting=min(waiting, MOST), unchecked_s=float(age_s), has_tables=False)
+        return FlowOverview(waiting=min(waiting, MAX_ROWS), unchecked_s=float(age_s), has_tables=False)
 
     async def lost(self) -> tuple[Flow, ...]:
         """Return this queue's chords whose members have ended, although the chord itself was never written."""
-        found = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MOST)]
+        found = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MAX_ROWS)]
         return tuple(one for one in found if one.chord and one.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
@@ -158,15 +158,15 @@ class FlowReader:
 
     async def _stuck(self) -> list[Flow]:
         """A task whose cancellation is pending needs nobody, because its next check ends it."""
-        rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MOST) + await lookups.fetch_newest(
-            self._rows, JoinState.FAILED, MOST
+        rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MAX_ROWS) + await lookups.fetch_newest(
+            self._rows, JoinState.FAILED, MAX_ROWS
         )
         return [Flow(row.join) for row in rows if row.is_blocked and not row.is_cancelled]
 
     async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
         """Add their names and holders to the first `count` flows. The others only have their joins."""
         first = [await self._with_holders(flow) for flow in await self._named([flow.join for flow in flows[:count]])]
-        return (*first, *flows[count:MOST])
+        return (*first, *flows[count:MAX_ROWS])
 
     async def of_keys(self, keys: Sequence[str]) -> list[Flow]:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
@@ -201,15 +201,18 @@ class FlowReader:
         join = flow.join
         if join.run != _NO_RUN or join.is_chord:
             return (await self._with_holders(flow))._replace(pending=await self._members(join, [PENDING]))
-        for (text,) in await self._fetch(blocked.NEW_KEYS, key=join.key, queue_id=join.queue_id):
+        for (text,) in await self._fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
-                keys = after.decode(text).keys
+                keys = after.decode_after(text).keys
                 pending = tuple(FlowMember(key, PENDING) for key in keys[: lookups.MEMBERS_NAMED])
                 return flow._replace(join=join._replace(size=len(keys)), pending=pending)
         return flow
 
-    async def _names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.Names]:
-        return {(row[0], row[1]): blocked.Names._make(row) for row in await self._fetch(blocked.NAMES, keys=list(keys))}
+    async def _names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
+        return {
+            (row[0], row[1]): blocked.BlockedNames._make(row)
+            for row in await self._fetch(blocked.NAMES, keys=list(keys))
+        }
 
     async def _with_holders(self, flow: Flow) -> Flow:
         join = flow.join
@@ -229,7 +232,7 @@ class FlowReader:
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[one.id for one in members], names=names, queues=queues)
-        writers = await blocked.announced(self._rows, [key for *_, key, _ in rows if key])
+        writers = await blocked.read_announcements(self._rows, [key for *_, key, _ in rows if key])
         announced = {writer.key: writer.code for writer in writers}
         of_chords = {writer.key for writer in writers if writer.is_chord}
         found = {}

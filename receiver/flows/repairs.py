@@ -16,7 +16,7 @@ from receiver.records.access import if_migrated
 from receiver.records.joins import changes, lookups
 from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
 from receiver.records.outbox import blocked, transitions
-from receiver.records.outbox.rows import CALL_S
+from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.outbox.successors import RESULT_DISCARDED
 
 if TYPE_CHECKING:
@@ -38,13 +38,15 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         row = {"key": join.key, "queue_id": join.queue_id}
         is_blocked = bool(await tx.fetch(blocked.LOCK_ROW, row))
         if is_blocked:
-            await tx.execute(transitions.CUT_KEYS, row)  # they still follow the request if no worker has made the join
+            await tx.execute(
+                transitions.REMOVE_AFTER_KEYS, row
+            )  # they still follow the request if no worker has made the join
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         if is_blocked or locked.state == JoinState.UNKNOWN:
             await changes.close(tx, locked)
         return is_blocked
 
-    return await lane.run(work, budget_s=CALL_S)
+    return await lane.run(work, budget_s=CALL_TIMEOUT_S)
 
 
 async def discard(lane: Lane | LanePool, join: Join) -> bool:
@@ -68,8 +70,8 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
                 await changes.close(tx, one)
         return is_discarded
 
-    is_discarded = await if_migrated(lane.run(with_join, budget_s=CALL_S), or_denied=False)
-    return await lane.run(discard_row, budget_s=CALL_S) if is_discarded is None else is_discarded
+    is_discarded = await if_migrated(lane.run(with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
+    return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
 
 
 async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queue_id: str) -> None:
@@ -92,7 +94,7 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
             await make_checks_due(tx, key=key, queue_id=queue_id)
 
     if keys:
-        await if_migrated(lane.run(work, budget_s=CALL_S))
+        await if_migrated(lane.run(work, budget_s=CALL_TIMEOUT_S))
 
 
 async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
@@ -106,5 +108,7 @@ async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: J
     """Close these chords if they still have this state, and return the ids of their groups."""
     if chords:
         values: dict[str, Any] = {"ids": sorted(join.id for join in chords), "state": state.value}
-        await lane.run(partial(Transaction.execute, statement=changes.DISMISS, parameters=values), budget_s=CALL_S)
+        await lane.run(
+            partial(Transaction.execute, statement=changes.DISMISS, parameters=values), budget_s=CALL_TIMEOUT_S
+        )
     return [join.id.removeprefix(CHORD_PREFIX) for join in chords]

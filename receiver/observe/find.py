@@ -11,7 +11,7 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.attempts import RETRYING
 from receiver.observe.flow_problems import describe_progress
-from receiver.records.event_sql import KEY_INDEX
+from receiver.records.event_sql import CREATE_KEY_INDEX
 from receiver.records.outbox.states import RowState
 from receiver.records.queries import TooLarge
 from receiver.restore.deliveries import fetch_events, list_tried_deliveries
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.sdk import OrbitClient
     from receiver.flows.reading import FlowReader
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
     from receiver.records.queries import Queries, StoredEvent
 
 
@@ -32,7 +32,7 @@ class NoKeyIndex(TooLarge):
     def __str__(self) -> str:
         return (
             f"the inbox is too large to search it by key, and Orbit could not be asked ({self.args[0]});"
-            f" create an index: {KEY_INDEX}"
+            f" create an index: {CREATE_KEY_INDEX}"
         )
 
 
@@ -80,7 +80,9 @@ def summarize_event(stored: StoredEvent) -> EventSummary:
     return msgspec.structs.replace(told, error_code=told.error_code or continuation_in(result) or "")
 
 
-async def add_flow_progress(flows: FlowReader, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
+async def add_flow_progress(
+    flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
+) -> list[OutboxEntry]:
     """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
     found = await flows.of_keys([one.key for one in entries if one.state == RowState.BLOCKED])
     reasons = {
@@ -96,7 +98,7 @@ async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) ->
     For a large inbox without the index, Orbit names the tasks, and only the last event of each is returned.
     """
     try:
-        return [one for one in await queries.keyed(key) if summarize_event(one).key == key]
+        return [one for one in await queries.events_with_key(key) if summarize_event(one).key == key]
     except TooLarge:
         try:
             page = await client.find_tasks(key)

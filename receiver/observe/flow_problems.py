@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from receiver.records.joins.states import FAILED, MISSING
-from receiver.records.outbox.rows import MOST, NAMED
+from receiver.records.outbox.rows import MAX_NAMED, MAX_ROWS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -49,7 +49,7 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
             section="ReceiverOutboxWaits",
             urgent=True,
         )
-    yield from map(_held_task_problem, flows.held[:NAMED])
+    yield from map(_held_task_problem, flows.held[:MAX_NAMED])
     if more := _format_unlisted_count(flows.held):
         yield Problem(
             source="outbox",
@@ -99,7 +99,7 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
 
 
 def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
-    named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:NAMED]]
+    named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:MAX_NAMED]]
     more = f", and {_format_unlisted_count(chords)} more" if _format_unlisted_count(chords) else ""
     return Problem(
         source="outbox",
@@ -118,7 +118,7 @@ def describe_failed_chords(flows: FlowOverview) -> list[str]:
     notes = [
         f"The chord {one.chord} has failed, because {describe_blocking_members(one)}. Its callback {one.name} ({one.callback_id}) runs"
         f" when all members have succeeded. {_advise_on_chord(one)}"
-        for one in flows.failed[:NAMED]
+        for one in flows.failed[:MAX_NAMED]
     ]
     if more := _format_unlisted_count(flows.failed):
         notes.append(f"Further chords have failed: {more}. To see them, run: receiver outbox list")
@@ -190,7 +190,9 @@ def flow_status_fields(flow: Flow) -> dict[str, Any]:
 
 def _format_unlisted_count(flows: Sequence[Flow]) -> str:
     """Return the number of flows that are not named, or an empty text."""
-    return f"{'at least ' if len(flows) >= MOST else ''}{len(flows) - NAMED:,}" if len(flows) > NAMED else ""
+    return (
+        f"{'at least ' if len(flows) >= MAX_ROWS else ''}{len(flows) - MAX_NAMED:,}" if len(flows) > MAX_NAMED else ""
+    )
 
 
 def shell_arguments(*texts: str) -> str:

@@ -15,7 +15,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.named import is_named
 from receiver.handler.mistakes import Mistake, MistakeKind
 from receiver.records import state
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -60,7 +60,7 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
         unwritten |= mistakes.take()
         values = {one: msgspec.json.encode([*one, event_id]).decode() for one, event_id in unwritten.items()}
         try:
-            await lanes.run(partial(_write_mistakes, scope, values), budget_s=state.CALL_S)
+            await lanes.run(partial(_write_mistakes, scope, values), budget_s=state.CALL_TIMEOUT_S)
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
@@ -76,7 +76,7 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
     NotCommitted. Safe to cancel.
     """
     name, before = settings.handler_name, await read_configured_handler(lane, settings)
-    if (before or "") == name or await state.usable(lane) is not None:
+    if (before or "") == name or await state.why_unusable(lane) is not None:
         return
 
     async def work(transaction: Transaction) -> None:
@@ -90,12 +90,14 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
             await record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
         if before == "":
             await record_configuration_mistake(lane, settings, MistakeKind.LEFT_OUT)
-        await lane.run(work, budget_s=state.CALL_S)
+        await lane.run(work, budget_s=state.CALL_TIMEOUT_S)
 
 
 async def read_configured_handler(lane: Lane, settings: Settings) -> str | None:
     """Return the `handler_name` with which the receiver has last started. Raises NotCommitted. Safe to cancel."""
-    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _HANDLER_KEY), budget_s=state.CALL_S))
+    return await if_migrated(
+        lane.read(lambda tx: state.read(tx, settings.scope, _HANDLER_KEY), budget_s=state.CALL_TIMEOUT_S)
+    )
 
 
 async def find_receiver_with_same_handler(
@@ -103,7 +105,7 @@ async def find_receiver_with_same_handler(
 ) -> str | None:
     """Return another receiver of this queue and database with the same handler. Raises NotCommitted. Safe to cancel."""
     names = [settings.consumer_name, *earlier_names]
-    rows = Rows(lane, settings.scope, state.CALL_S)
+    rows = RowReader(lane, settings.scope, state.CALL_TIMEOUT_S)
     found = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names)
     return next((other for other, name in found if is_named(settings.handler, name)), None)
 
@@ -121,13 +123,13 @@ async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, ki
         for name in sorted((settings.consumer_name, *others)):
             await _write_mistakes(settings.scope | {"consumer_name": name}, values, transaction)
 
-    await lane.run(work, budget_s=state.CALL_S)
+    await lane.run(work, budget_s=state.CALL_TIMEOUT_S)
 
 
 async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> list[RecordedMistake]:
     """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
     found = []
-    for row in await state.with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
+    for row in await state.read_with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
         try:
             kind, line, event_id = msgspec.json.decode(row.value, type=tuple[MistakeKind, str, str])
         except msgspec.MsgspecError:
@@ -141,7 +143,7 @@ async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[RecordedMistake
     """Forget the mistakes that `read_mistakes` returns, and return them. Raises DatabaseError. Safe to cancel and repeat."""
     if found := await read_mistakes(lane, settings):
         await lane.run(
-            partial(_write_mistakes, settings.scope, {one.mistake: "" for one in found}), budget_s=state.CALL_S
+            partial(_write_mistakes, settings.scope, {one.mistake: "" for one in found}), budget_s=state.CALL_TIMEOUT_S
         )
     return found
 

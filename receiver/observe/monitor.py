@@ -19,7 +19,7 @@ from orbit.runtime.recent import Recent
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
 from receiver.observe.beat import BeatStore, is_scheduler_working
-from receiver.records.outbox.rows import Outbox, Summary
+from receiver.records.outbox.rows import Outbox, OutboxSummary
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -192,14 +192,14 @@ class Monitor:
         except DatabaseError:
             return None
 
-    async def _summarise(self) -> tuple[Summary, FlowOverview] | None:
+    async def _summarise(self) -> tuple[OutboxSummary, FlowOverview] | None:
         queue_id = self._store.scope["queue_id"]
         try:
             summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()
             flows = await FlowReader(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).overview(described=0)
         except DatabaseError:
             return None
-        return summary or Summary(), flows or FlowOverview()
+        return summary or OutboxSummary(), flows or FlowOverview()
 
     async def _read_lease(self) -> Lease | None:
         try:
@@ -216,7 +216,7 @@ class Monitor:
             "worker",
         )
 
-    def _of_outbox(self, unsent: tuple[Summary, FlowOverview] | None) -> Iterator[Metric]:
+    def _of_outbox(self, unsent: tuple[OutboxSummary, FlowOverview] | None) -> Iterator[Metric]:
         yield metrics.counter(
             "receiver_outbox_submitted_total",
             "Outbox tasks that Orbit has accepted from this instance. A resent task counts twice.",

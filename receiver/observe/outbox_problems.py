@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as reader
-from receiver.records.outbox.rows import MOST as COUNTED
+from receiver.records.outbox.rows import MAX_ROWS as COUNTED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from receiver.records.outbox.rows import Listed, Summary
+    from receiver.records.outbox.rows import OutboxSummary, TaskList
 
 _ANNOUNCEMENT_HINT: Final = (
     " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"
@@ -24,12 +24,12 @@ def _format_task_count(count: int) -> str:
     return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
 
 
-def _format_task_names(tasks: Listed) -> str:
+def _format_task_names(tasks: TaskList) -> str:
     more = len(tasks.keys) - len(tasks.named)
     return ", ".join(tasks.named) + (f", and {more:,} more" if more else "")
 
 
-def lost_tasks_problem(tasks: Listed) -> Problem:
+def lost_tasks_problem(tasks: TaskList) -> Problem:
     """Describe the tasks that Orbit has confirmed, and no longer has."""
     return Problem(
         source="outbox",
@@ -42,7 +42,7 @@ def lost_tasks_problem(tasks: Listed) -> Problem:
     )
 
 
-def _replay_problems(outbox: Summary) -> Iterator[Problem]:
+def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
     """Yield the problems of tasks that result functions have submitted in a replay."""
     if outbox.unchecked:
         yield Problem(
@@ -80,7 +80,7 @@ def _replay_problems(outbox: Summary) -> Iterator[Problem]:
         )
 
 
-def outbox_problems(outbox: Summary | None, *, late_s: float) -> Iterator[Problem]:
+def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[Problem]:
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
     if outbox is None:
         return

@@ -9,7 +9,7 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as reader
 from orbit.terminal.shell import option
-from receiver.app.exactly_once import USE_ONCE
+from receiver.app.exactly_once import USE_ONCE_ADVICE
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
@@ -18,7 +18,7 @@ from receiver.observe.beat import beat_problems
 from receiver.observe.flow_problems import flow_problems
 from receiver.observe.outbox_problems import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURE_THRESHOLD
-from receiver.records.quarantine import MOST
+from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import RecordedMistake
     from receiver.records.beat.lease import Lease
-    from receiver.records.outbox.rows import Listed, Summary
+    from receiver.records.outbox.rows import OutboxSummary, TaskList
 
 RECENTLY_STORED_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
@@ -43,7 +43,7 @@ _FIX_HANDLER_ADVICE: Final = (
 )
 _SLOW_BODY_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How the causes begin that a slow body has, before and after it has lost its option."""
-_SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE} instead."
+_SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
 _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
@@ -82,8 +82,8 @@ def find_problems(
     storing: bool = False,
     mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
-    outbox: Summary | None = None,
-    lost_tasks: Listed | None = None,
+    outbox: OutboxSummary | None = None,
+    lost_tasks: TaskList | None = None,
     flows: FlowOverview | None = None,
     beat: Lease | None = None,
 ) -> list[Problem]:
@@ -240,7 +240,11 @@ def _mistake_problem(recorded: RecordedMistake) -> Problem:
 
 
 def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) -> Problem:
-    more = "" if uncounted is None else f" {uncounted}, and the quarantine keeps at most {MOST:,}: there can be more."
+    more = (
+        ""
+        if uncounted is None
+        else f" {uncounted}, and the quarantine keeps at most {MAX_EVENTS:,}: there can be more."
+    )
     if restored:
         more += " Discard none before the replay, because a backup also brings back refusals that were settled since."
     return Problem(

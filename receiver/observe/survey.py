@@ -34,7 +34,7 @@ from receiver.observe.stalls.report import (
 from receiver.quarantine.rows import Quarantine
 from receiver.records.beat.lease import Lease
 from receiver.records.fence import is_paused
-from receiver.records.outbox.rows import Outbox, Summary
+from receiver.records.outbox.rows import Outbox, OutboxSummary
 from receiver.records.queries import Queries, TooLarge
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.loss import LossCheck, NodeTooOld
@@ -93,7 +93,7 @@ class Symptoms(TypedDict):
 
     mistakes: list[RecordedMistake]
     paused: bool
-    outbox: Summary | None
+    outbox: OutboxSummary | None
     flows: FlowOverview | None
     beat: Lease | None
 
@@ -268,9 +268,9 @@ async def _read_database_fields(
             waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
         found["quarantined"] = len(waiting)
     try:
-        oldest, newest = await queries.times()
+        oldest, newest = await queries.time_range()
         if tables.searchable and not is_brief:
-            (found["stored_last_24_h"],) = await queries.stored([(tables.now - DAY, tables.now + DAY)])
+            (found["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
     except TooLarge as error:
         return found | {"note": str(error)}
     if oldest is not None and newest is not None:

@@ -32,11 +32,11 @@ class After(msgspec.Struct, frozen=True, omit_defaults=True):
     any_end: bool = False
 
 
-decode: Final = msgspec.json.Decoder(After).decode
+decode_after: Final = msgspec.json.Decoder(After).decode
 """Reads what follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
 
 
-def after_of(key: str, given: object, any_end: object) -> After | None:
+def parse_after(key: str, given: object, any_end: object) -> After | None:
     """Read the two options of the task with this key, or return None if it need not wait. Raises InvalidRequest."""
     if any_end not in (True, False):
         raise InvalidRequest("after_any_end: must be True or False")
@@ -55,7 +55,7 @@ def after_of(key: str, given: object, any_end: object) -> After | None:
     return After(tuple(keys), bool(any_end)) if keys else None
 
 
-def blocked(row: dict[str, Any], after: After) -> dict[str, Any]:
+def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
     """Return the values of `row_of` for a task that waits."""
     return row | {
         "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
@@ -64,16 +64,16 @@ def blocked(row: dict[str, Any], after: After) -> dict[str, Any]:
     }
 
 
-def keys_to_find(row: Mapping[str, Any]) -> Sequence[str]:
+def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
     """Return the keys that the outbox must have before a row is written.
 
     A replay needs none. A restore may have removed their rows, and that must not keep a result from being stored.
     """
     after = row["request_hex"][2 * row["request_bytes"] :]
-    return decode(bytes.fromhex(after)).keys if after and REPLAYED_TASK.get() is None else ()
+    return decode_after(bytes.fromhex(after)).keys if after and REPLAYED_TASK.get() is None else ()
 
 
-def require_found(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
     """Raise InvalidRequest unless the query has found all keys. So tasks cannot wait for each other in a circle."""
     found = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
     if unknown := [key for key in keys if key not in found]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orbit.mysql.allowance import Allowance
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from receiver.outbox.activity import Activity
+    from receiver.outbox.poll_timer import PollTimer
 
 WAIT_S: Final = 3
 """The length of one wait. The server goes on with it after a receiver has stopped, so it is short."""
@@ -37,7 +37,7 @@ _WAIT: Final = sql(f"SELECT WAIT_FOR_EXECUTED_GTID_SET($next, {WAIT_S}), {_POSIT
 _log: Final = get_logger(__name__)
 
 
-class Position(NamedTuple):
+class GtidPosition(NamedTuple):
     """What a server has committed. `executed` is a set of GTIDs, such as `uuid:1-41,other:1-7`."""
 
     gtid_mode: str
@@ -54,12 +54,12 @@ class Position(NamedTuple):
                 return int(last or first) + 1
         return 1
 
-    def follows(self, before: Position) -> bool:
+    def follows(self, before: GtidPosition) -> bool:
         """Whether the same server has committed the transaction that `before` has predicted."""
         return (self.gtid_mode, self.server) == (before.gtid_mode, before.server) and self.number > before.number
 
 
-async def obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
+async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
     """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
     return lack_of_connections(allowance) or await _unfit_settings(lane)
 
@@ -81,9 +81,9 @@ async def _unfit_settings(lane: Lane | LanePool) -> str | None:
 class CommitWatch:
     """Follows the server's commits for one relay. Its waits raise NotCommitted, and are safe to cancel."""
 
-    def __init__(self, activity: Activity) -> None:
+    def __init__(self, activity: PollTimer) -> None:
         self._activity = activity
-        self._position: Position | None = None
+        self._position: GtidPosition | None = None
         self._polls_because: str | None = None
         self._start_at = 0.0
         self._check_at = 0.0
@@ -101,7 +101,7 @@ class CommitWatch:
             self.give_up(reason)
             return
         self._check_at = time.monotonic() + AGAIN_S
-        self._position = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
+        self._position = GtidPosition(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
 
     async def wait(self, lane: Lane) -> bool:
         """Wait for the next COMMIT, and return whether it has come. Give up unless it has the predicted number."""
@@ -109,7 +109,7 @@ class CommitWatch:
         assert before is not None, "`start` has found it"
         wanted = {"next": f"{before.server}:{before.number}"}
         ((_, *position),) = await lane.read(lambda tx: tx.fetch(_WAIT, wanted), budget_s=WAIT_S + CALL_S)
-        self._position = now = Position(*position)
+        self._position = now = GtidPosition(*position)
         if now.follows(before):
             if self._polls_because is not None:
                 self._polls_because = None
@@ -130,7 +130,7 @@ class CommitWatch:
     def stop(self) -> None:
         """Let the relay poll by the clock."""
         self._position = None
-        self._activity.doubt()
+        self._activity.note_watch_stopped()
 
     def give_up(self, reason: str) -> None:
         """Stop, and do not start again for `AGAIN_S`."""

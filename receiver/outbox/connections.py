@@ -14,13 +14,13 @@ from queue import Empty, Full, LifoQueue
 from threading import Semaphore
 from typing import Any, Final, TypeVar
 
-from receiver.outbox.outages import NoPrimary, is_waiting
-from receiver.records.outbox.inserts import Write, outbox_advice
+from receiver.outbox.outages import NoPrimary, waits_out_outages
+from receiver.records.outbox.inserts import CompanionWrite, outbox_advice
 
 T = TypeVar("T")
 
-LOCK_S: Final = 10
-ANSWER_S: Final = 2 * LOCK_S
+LOCK_TIMEOUT_S: Final = 10
+ANSWER_TIMEOUT_S: Final = 2 * LOCK_TIMEOUT_S
 """The deadline for each answer. MySQL ends a wait for a lock sooner, so that this does not look like an outage."""
 
 IS_READ_ONLY: Final = "{is_read_only}"
@@ -45,10 +45,10 @@ class OwnConnections(ABC):
     retry_on: tuple[type[Exception], ...]
 
     @abstractmethod
-    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
         """Like `commit`, but raises `failure` for the errors in `retry_on`."""
 
-    def commit(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+    def commit(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
         """Commit statements, and a task's row if there is one. After a driver's error, the task may be there."""
 
         def write(connection: Any, _is_new: bool) -> None:
@@ -72,7 +72,7 @@ class OwnConnections(ABC):
         """
         from orbit.mysql.connection.primary import is_on_primary, read_only_condition  # most senders never read
 
-        needs_primary = is_waiting()
+        needs_primary = waits_out_outages()
 
         def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
             must_ask, asks_itself = needs_primary or not is_new, IS_READ_ONLY in query
@@ -96,7 +96,7 @@ class OwnConnections(ABC):
         """Return a new connection."""
 
     @abstractmethod
-    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
+    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite]) -> None:
         """Execute `before`, and the INSERT of a row if there is one."""
 
     def _run(self, function: Callable[[], T]) -> T:

@@ -37,7 +37,7 @@ class DerivedKey(str):
     __slots__ = ()
 
 
-def key_for(name: str) -> str:
+def generate_key(name: str) -> str:
     """Return the key for a task of this name that has none. Raises NotDerivable."""
     if (origin := ORIGIN.get()) is None or origin.has_ended:
         return new_id()
@@ -47,10 +47,10 @@ def key_for(name: str) -> str:
             " would run again; give each a key that follows from its event"
         )
     # Stored keys depend on this text, so it may never change.
-    return derived_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.task_counters[name])}")
+    return derive_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.task_counters[name])}")
 
 
-def derived_key(text: str) -> DerivedKey:
+def derive_key(text: str) -> DerivedKey:
     """Return the key that follows from a text."""
     return DerivedKey(DERIVED_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
 
@@ -65,14 +65,16 @@ def share_digest(one: str | None, other: str | None) -> bool:
     return not set((one or "").split()).isdisjoint((other or "").split())
 
 
-def same_arguments(replayed: SubmitTask, first: Task) -> bool:
+def has_same_arguments(replayed: SubmitTask, first: Task) -> bool:
     """Whether a replay has given a task the arguments with which Orbit has it."""
     if share_digest((replayed.labels or {}).get(DIGEST_LABEL), (first.labels or {}).get(DIGEST_LABEL)):
         return True
-    return arguments_in(replayed.handler, bytes(replayed.payload)) == arguments_in(first.handler, bytes(first.payload))
+    return canonical_arguments(replayed.handler, bytes(replayed.payload)) == canonical_arguments(
+        first.handler, bytes(first.payload)
+    )
 
 
-def arguments_in(handler: str, text: bytes) -> bytes:
+def canonical_arguments(handler: str, text: bytes) -> bytes:
     """Return the part of a payload that is the same in a replay, as canonical JSON."""
     payload: Any = strict.parse(text, max_bytes=len(text))
     if handler == DJANGO_TASK and isinstance(payload, dict) and ENCRYPTED not in payload:

@@ -19,7 +19,7 @@ class NoPrimary(Exception):
     """A read has only found a read-only server. For a caller that waits, this is an outage."""
 
 
-class Waiter(NamedTuple):
+class OutageWaiter(NamedTuple):
     """How a sender waits."""
 
     sleep: Callable[[float], bool]
@@ -29,13 +29,13 @@ class Waiter(NamedTuple):
 
 
 _AGAIN_S: Final = 0.5
-_WAITER: Final[ContextVar[Waiter | None]] = ContextVar("receiver_waiter", default=None)
+_WAITER: Final[ContextVar[OutageWaiter | None]] = ContextVar("receiver_waiter", default=None)
 
 _log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
 
 
 @contextmanager
-def waiting(waiter: Waiter) -> Iterator[None]:
+def waiting_out_outages(waiter: OutageWaiter) -> Iterator[None]:
     """Let each `repeat` in this block wait for the end of an outage."""
     token = _WAITER.set(waiter)
     try:
@@ -44,7 +44,7 @@ def waiting(waiter: Waiter) -> Iterator[None]:
         _WAITER.reset(token)
 
 
-def is_waiting() -> bool:
+def waits_out_outages() -> bool:
     """Whether the caller is inside of `waiting`."""
     return _WAITER.get() is not None
 
@@ -59,7 +59,7 @@ def is_outage(error: BaseException) -> bool:
     return isinstance(error, NoPrimary)
 
 
-def repeat(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
+def retry_during_outage(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
     """Call a function again after each error that `can_repeat` accepts. Outside of `waiting`, call it once."""
     if (waiter := _WAITER.get()) is None:
         return call()

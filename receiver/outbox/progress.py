@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from receiver.records.outbox.progress import furthest
+from receiver.records.outbox.progress import furthest_progress
 from receiver.records.outbox.successors import RESUBMITTED
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
-State = Literal["PENDING", "SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED"]
+TaskResultState = Literal["PENDING", "SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,17 +27,17 @@ class TaskResult(Generic[R]):
     """
 
     key: str
-    state: State
+    state: TaskResultState
     result: R | None = field(default=None, repr=False)
     error_code: str | None = None
     task_id: str | None = None
 
 
-def result_of(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
+def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
     """Read the rows of the query. `decode` gets the event with its result. Raises what `decode` raises."""
-    if (found := furthest(rows)) is None:
+    if (found := furthest_progress(rows)) is None:
         return None
-    state: Any = found.state.upper() if found.set_aside else "PENDING"
+    state: Any = found.state.upper() if found.is_set_aside else "PENDING"
     result = code = None
     if found.reason != RESUBMITTED and (event := found.event) is not None:
         state, code = event.state, event.error_code

@@ -1,6 +1,6 @@
 """The relay: find committed rows of the outbox, submit them to Orbit, and record the answers.
 
-Usually one relay of a queue leads (`lead`), and sends what its poll has read, without a COMMIT before that (`marks`).
+Usually one relay of a queue leads (`leadership`), and sends what its poll has read, without a COMMIT before that (`marks`).
 Whenever several relays may work on the same rows, or something is in the way, a claim comes first (`claims`).
 `ways` decides between them.
 """
@@ -21,14 +21,14 @@ from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
-from receiver.outbox.activity import Activity
-from receiver.outbox.lead import Lead
-from receiver.outbox.marks import Marks
+from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
+from receiver.outbox.leadership import Leadership
+from receiver.outbox.poll_timer import PollTimer
 from receiver.outbox.sending import Sender
-from receiver.outbox.ways import Chooser, Condition, Role, Way, role_of, sent_by_one
-from receiver.records.access import again, if_migrated
-from receiver.records.outbox import changed, claims
-from receiver.records.outbox.claims import HELD
+from receiver.outbox.unclaimed import UnclaimedRows
+from receiver.records.access import if_migrated, retry_transient
+from receiver.records.outbox import changed_payloads, claims
+from receiver.records.outbox.claims import LOCKED_REASON
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.outbox.sending import OwnWorker
-    from receiver.records.outbox.claims import Claimed, Due, SendResult
+    from receiver.records.outbox.claims import DueTask, PollResult, SendResult
 
-BATCHES: Final = 2
+MAX_CONCURRENT_BATCHES: Final = 2
 """How many batches are under way at once. While Orbit works on one, the database works on the other."""
 CALL_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 5.0
@@ -59,7 +59,7 @@ class Relay:
     `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
     `check_blocked` looks at the blocked rows that are due, and returns their number. Only an App's receiver has it.
     `is_awaited` says of a handler whether the marks of its rows must not wait for their group.
-    Without a running `lead`, each batch is claimed.
+    Without a running `leadership`, each batch is claimed.
     """
 
     def __init__(
@@ -81,14 +81,14 @@ class Relay:
         self._watch_at = 0.0
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
-        self.activity = Activity()
-        self.lead = Lead(lanes, self._queue_id, self.activity, self._is_fit)
+        self.poll_timer = PollTimer()
+        self.leadership = Leadership(lanes, self._queue_id, self.poll_timer, self._is_fit)
         self.has_blocked = False
         """Whether a row waited for other tasks at the last poll. Any thread can read this."""
         self._worker: OwnWorker | None = None
-        self._marks = Marks(partial(self._settle, is_claimed=False))
+        self._marks = UnclaimedRows(partial(self._settle, is_claimed=False))
         self._can_mark = True
-        self._chooser = Chooser()
+        self._chooser = DispatchPolicy()
         self._receivers: Sequence[str] = []
         self._receivers_until = 0.0
         self._sending: set[asyncio.Task[None]] = set()
@@ -100,16 +100,18 @@ class Relay:
         self._reason: str | None = None
         self.submitted = 0
 
-    def work_with(self, worker: OwnWorker) -> None:
+    def use_worker(self, worker: OwnWorker) -> None:
         """Let the worker of this process start new tasks as they are submitted."""
         self._worker = worker
-        self.activity.has_backlog = lambda: worker.has_backlog
+        self.poll_timer.has_backlog = lambda: worker.has_backlog
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
-            changed.warn(await self._outbox.changed_keys())  # a replay has found them, and nobody has dismissed them
-        with self.activity.listening():
+            changed_payloads.warn(
+                await self._outbox.changed_keys()
+            )  # a replay has found them, and nobody has dismissed them
+        with self.poll_timer.listening():
             try:
                 while True:
                     await self._step()
@@ -134,7 +136,7 @@ class Relay:
 
     async def _step(self) -> None:
         # While Orbit fails, one batch at a time finds out when that is over.
-        if len(self._sending) >= (1 if self._failures else BATCHES):
+        if len(self._sending) >= (1 if self._failures else MAX_CONCURRENT_BATCHES):
             await asyncio.wait(self._sending, return_when=asyncio.FIRST_COMPLETED)
         for task in [one for one in self._sending if one.done()]:
             self._sending.remove(task)
@@ -146,7 +148,7 @@ class Relay:
             if not claimed:
                 self._failures = 0  # another instance or a person has dealt with the rows
             if not self._claims_fully:
-                await self.activity.pause()
+                await self.poll_timer.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
@@ -160,33 +162,35 @@ class Relay:
 
     async def _poll(self) -> int:
         """Begin to send the rows that are due, if they are this relay's. Return their number."""
-        session = self.lead.session
+        session = self.leadership.session
         due = await self._read_due(leads=session is not None)
         if due is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
             return 0
-        self.lead.watch.note_seen(due.executed)
+        self.leadership.watch.note_seen(due.executed)
         self.has_blocked = due.has_blocked
         if due.needs_check or (due.has_blocked and time.monotonic() >= self._watch_at):
             self._begin_checks()
         if session is not None and due.leader != session:
-            self.lead.note_lost(session)
-        role = role_of(due.leader, session)
+            self.leadership.note_lost(session)
+        role = determine_role(due.leader, session)
         # The lead may have come to this relay during the poll.
-        self.activity.stands_by = role is Role.STANDBY and due.leader != self.lead.session
-        way = self._chooser.choose(due, role, self._condition(due), time.monotonic())
-        if way is Way.LEAVE:
+        self.poll_timer.is_standby = role is Role.STANDBY and due.leader != self.leadership.session
+        action = self._chooser.choose(due, role, self._condition(due), time.monotonic())
+        if action is Action.SKIP:
             return 0
-        if way is Way.UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
+        if action is Action.SEND_UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
             return self._begin_unclaimed(due)
-        if way in {Way.PASS_ON_AND_CLAIM, Way.PASS_ON_AND_LEAVE}:
+        if action in {Action.RESIGN_AND_CLAIM, Action.RESIGN_AND_SKIP}:
             await self._marks.flush()  # or the next leader would send these rows again
-            self.lead.pass_on()
-        return 0 if way is Way.PASS_ON_AND_LEAVE else await self._claim(due)
+            self.leadership.pass_on()
+        return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(due)
 
-    async def _read_due(self, *, leads: bool) -> Due | None:
+    async def _read_due(self, *, leads: bool) -> PollResult | None:
         """Return None without an outbox. The leader's poll renews the list of receivers before a task needs it."""
-        poll = partial(claims.poll, queue_id=self._queue_id, lock=self.lead.name, sent=self._marks.keys, leads=leads)
+        poll = partial(
+            claims.poll, queue_id=self._queue_id, lock=self.leadership.name, sent=self._marks.keys, leads=leads
+        )
         now = time.monotonic()
         if leads and self._receivers and now >= self._receivers_until - GROUP_S / 2:
             due = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_S))
@@ -195,40 +199,46 @@ class Relay:
                 return due
         return await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
 
-    def _condition(self, due: Due) -> Condition:
+    def _condition(self, due: PollResult) -> RelayStatus:
         rows = [row for of_queue in due.queues.values() for row in of_queue]
-        return Condition(
+        return RelayStatus(
             can_hand_over=due.is_whole
             and self._sender.are_for_others(rows, self._worker)
-            and self.lead.can_pass_on_now,
-            is_fit=self._is_fit(),
-            most_unclaimed=min(self._most, self._marks.room) if self._can_mark else 0,
-            has_own_work=self._claims_fully or self.activity.has_just_written,
+            and self.leadership.can_pass_on_now,
+            can_start_task=self._is_fit(),
+            max_unclaimed=min(self._most, self._marks.room) if self._can_mark else 0,
+            has_own_work=self._claims_fully or self.poll_timer.has_just_written,
         )
 
     async def _sent_by_one(self) -> set[str]:
         """A new receiver leaves this relay's rows alone for longer than the list of receivers is kept."""
         if (now := time.monotonic()) >= self._receivers_until:
-            self._receivers = await self._outbox.receivers()
+            self._receivers = await self._outbox.receiver_queues()
             self._receivers_until = now + GROUP_S
-        return sent_by_one(self._receivers, self._queue_id)
+        return queues_with_one_sender(self._receivers, self._queue_id)
 
-    def _begin_unclaimed(self, due: Due) -> int:
+    def _begin_unclaimed(self, due: PollResult) -> int:
         for queue_id, rows in due.queues.items():
             self._marks.expect(queue_id, rows)
             self._begin(self._send_unclaimed(queue_id, rows))
         return len(due.keys)
 
     def _begin(self, sending: Coroutine[Any, Any, None]) -> None:
-        self.activity.found()
+        self.poll_timer.note_rows_found()
         self._sending.add(asyncio.create_task(sending, name="receiver-relay"))
 
-    async def _claim(self, due: Due) -> int:
+    async def _claim(self, due: PollResult) -> int:
         """Begin to send a batch, unless others have taken the rows. Return the number of its rows."""
         for queue_id in due.queues:
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
-            claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose, sent=self._marks.keys)
+            claim = partial(
+                claims.claim,
+                queue_id=queue_id,
+                relay_queue_id=self._queue_id,
+                record_queue=choose,
+                sent=self._marks.keys,
+            )
             try:
                 rows = await self._lanes.run(partial(claim, most=self._most), budget_s=CALL_S)
             except NotCommitted as error:
@@ -256,7 +266,7 @@ class Relay:
         await self._marks.flush()  # a check finds a member's result through the task that its row names
         try:
             while not self._draining.is_set() and await check_blocked():
-                self.activity.note()
+                self.poll_timer.note_activity()
         except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._report(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
@@ -264,14 +274,14 @@ class Relay:
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _send_in_place(
-        self, queue_id: str, claim: Callable[..., Awaitable[list[Claimed]]], ambiguous: bool
+        self, queue_id: str, claim: Callable[..., Awaitable[list[DueTask]]], ambiguous: bool
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
         No row can record that it was submitted, so all are sent again every LEASE_S seconds. Orbit recognises the keys.
         """
-        self._report(HELD)
-        place = claims.InPlace(repeat=time.monotonic() >= self._repeat_at.get(queue_id, 0))
+        self._report(LOCKED_REASON)
+        place = claims.InPlaceClaim(repeat=time.monotonic() >= self._repeat_at.get(queue_id, 0))
         while not self._draining.is_set() and (
             rows := await self._lanes.run(partial(claim, most=self._most, place=place), budget_s=CALL_S)
         ):
@@ -281,10 +291,10 @@ class Relay:
         if place.repeat:
             self._repeat_at[queue_id] = time.monotonic() + LEASE_S
 
-    async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
+    async def _send(self, queue_id: str, rows: list[DueTask], ambiguous: bool) -> None:
         await self._settle(queue_id, await self._submit(rows, ambiguous=ambiguous), is_claimed=True)
 
-    async def _send_unclaimed(self, queue_id: str, rows: list[Claimed]) -> None:
+    async def _send_unclaimed(self, queue_id: str, rows: list[DueTask]) -> None:
         """The mark of a row that was not submitted cannot wait, because the row may have to be sent again."""
         outcomes = await self._submit(rows, ambiguous=False)
         self._marks.add(queue_id, outcomes)
@@ -292,27 +302,35 @@ class Relay:
         if is_awaited or any(one.state is not RowState.SUBMITTED for one in outcomes.values()):
             await self._marks.flush()
 
-    async def _submit(self, rows: list[Claimed], *, ambiguous: bool) -> dict[Claimed, SendResult]:
+    async def _submit(self, rows: list[DueTask], *, ambiguous: bool) -> dict[DueTask, SendResult]:
         outcomes = await self._sender.send(rows, self._worker, ambiguous=ambiguous)
         self._pace(outcomes)
         self._count(outcomes)
         return outcomes
 
     async def _settle(
-        self, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, is_claimed: bool
-    ) -> list[Claimed] | None:
+        self, queue_id: str, outcomes: Mapping[DueTask, SendResult], *, is_claimed: bool
+    ) -> list[DueTask] | None:
         """After a failure, rows are claimed until this works again, because only a claim can get round a lock."""
         choose = queue_id == NO_QUEUE and not is_claimed
-        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes, own=self._queue_id, choose=choose)
+        settle = partial(
+            claims.record_outcomes,
+            queue_id=queue_id,
+            outcomes=outcomes,
+            relay_queue_id=self._queue_id,
+            record_queue=choose,
+        )
         try:
-            left = await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
+            left = await retry_transient(
+                partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True
+            )
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
             left = None
         self._can_mark = left is not None
         return left
 
-    def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
+    def _pace(self, outcomes: dict[DueTask, SendResult]) -> None:
         """Halve the batch size if the whole batch must wait, and otherwise double it.
 
         A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
@@ -322,13 +340,13 @@ class Relay:
         else:
             self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
 
-    def _count(self, outcomes: dict[Claimed, SendResult]) -> None:
+    def _count(self, outcomes: dict[DueTask, SendResult]) -> None:
         """Count and log the outcomes."""
         counts = Counter(one.state for one in outcomes.values())
         self.submitted += counts[RowState.SUBMITTED]
         if counts[RowState.SUBMITTED]:
             _log.info("tasks submitted", count=counts[RowState.SUBMITTED])
-        changed.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
+        changed_payloads.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
         for row, outcome in outcomes.items() if counts[RowState.REFUSED] else ():
             if outcome.state is RowState.REFUSED:
                 _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")

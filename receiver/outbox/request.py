@@ -27,7 +27,7 @@ from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import REPLAYED_TASK
-from receiver.outbox.after import after_of, blocked
+from receiver.outbox.after import as_blocked_row, parse_after
 from receiver.outbox.keys import DerivedKey
 from receiver.records.outbox.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
 from receiver.records.outbox.order import head_start_s
@@ -78,21 +78,21 @@ class _Compared(msgspec.Struct):
 _decode_compared: Final = msgspec.json.Decoder(_Compared).decode
 
 
-def row_of(
+def build_row(
     handler: str, payload: object, key: str, options: Options, *, configured_queue: str | None = None
 ) -> dict[str, Any]:
     """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
     given: dict[str, Any] = {**_DEFAULTS, **options}
     queue_id = given.pop("queue_id", None)
     awaited, any_end = given.pop("after", None), given.pop("after_any_end", False)
-    check_names(given, Options.__annotations__)
+    check_option_names(given, Options.__annotations__)
     handler, key = plain(handler), plain(key)
     for name, value in (("handler", handler), ("key", key)):
         if not isinstance(cast("object", value), str):
             raise InvalidRequest(f"{name}: must be a str, not {type(value).__name__}")
     try:
         parse_key(key, "key")
-        queue_id = queue_for(queue_id, configured_queue)
+        queue_id = resolve_queue_id(queue_id, configured_queue)
         text = _written(task_of(_ANY_QUEUE, handler, payload, **given))
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
@@ -118,11 +118,11 @@ def row_of(
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
-    return blocked(row, after) if (after := after_of(key, awaited, any_end)) else row
+    return as_blocked_row(row, after) if (after := parse_after(key, awaited, any_end)) else row
 
 
-def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
-    """Return the values of `row_of` for an app's task with this key; `records.outbox.inserts` compares them."""
+def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
+    """Return the values of `build_row` for an app's task with this key; `records.outbox.inserts` compares them."""
     if isinstance(key, DerivedKey):
         if (source := REPLAYED_TASK.get()) is not None:
             row = row | {"state": row.get("state", RowState.REFUSED.value), "reason": unchecked_reason(source)}
@@ -145,25 +145,27 @@ def _compared(ordered: bytes, written: bytes) -> dict[str, Any]:
     return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))
 
 
-def revocation_of(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
+def build_revocation(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
     """Return the parameters of the INSERT that revokes an App's task. Raises InvalidRequest."""
     try:
-        return insert_parameters(make_target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
+        return insert_parameters(
+            make_target("key", parse_key(key, "key")), resolve_queue_id(queue_id, configured_queue)
+        )
     except InvalidValue as error:
         raise InvalidRequest(str(error)) from None
 
 
-def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:
+def check_option_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:
     """Raise TypeError for an option that is not known."""
     if unknown := given.keys() - known.keys():
         raise TypeError(f"a task has no option {min(unknown)!r}; the options are {', '.join(sorted(known))}")
 
 
-def task_in(request: str | bytes, queue_id: str) -> SubmitTask:
+def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
     """Read the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
     stored = without_keys(request.encode() if isinstance(request, str) else request)
     text = _opening(queue_id or _ANY_QUEUE).encode() + stored[1:]
-    strict.parse(text, max_bytes=len(text))  # as in `row_of`; msgspec alone has no limit for nesting
+    strict.parse(text, max_bytes=len(text))  # as in `build_row`; msgspec alone has no limit for nesting
     return _decode(text)
 
 
@@ -176,7 +178,7 @@ def _opening(queue_id: str) -> str:
     return f'{{"queue_id":"{queue_id}",'
 
 
-def queue_for(given: str | None, configured: str | None) -> str:
+def resolve_queue_id(given: str | None, configured: str | None) -> str:
     """Return the id of the queue that the caller means, or NO_QUEUE. `configured` is that of Django's settings."""
     if given is not None:
         return typed_id(str(given), "queue_id")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.revocations.rows import Revocation, Target
 from receiver.records.revocations.statements import find_revocations_and_awaited, find_written_at
 
@@ -28,7 +28,7 @@ _AWAITED_MOST: Final = 1000
 _log: Final = get_logger(__name__)
 
 
-class Lookup(NamedTuple):
+class RevocationLookup(NamedTuple):
     """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`.
 
     `sent_by` is a time by which the task was sent, even if its row is gone or was written again. With the `result_id`
@@ -42,16 +42,16 @@ class Lookup(NamedTuple):
     result_id: str | None = None
 
 
-class Revoked:
+class RevocationReader:
     """Create it in the event loop of the lanes. `find` is for the worker's loop, which can be another one."""
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
-        self._rows = Rows(lanes, {"queue_id": queue_id}, CALL_S)
+        self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_S)
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
         self._in_use = True
         """Whether the table had any row at the last look."""
-        self._waiting: set[Lookup] = set()
+        self._waiting: set[RevocationLookup] = set()
         """The lookups that have failed and are tried again."""
         self.awaited: deque[str] = deque(maxlen=_AWAITED_MOST)
         """The last result ids for which lookups have found a waiting reader. Any thread can use `in`."""
@@ -64,11 +64,11 @@ class Revoked:
     async def start(self) -> None:
         """Learn whether the application revokes tasks at all. Safe to cancel."""
         try:
-            await self._read([Lookup("", (Target("key", ""),), 0)])
+            await self._read([RevocationLookup("", (Target("key", ""),), 0)])
         except NotCommitted:
             self._in_use = True
 
-    async def find(self, lookup: Lookup) -> Revocation | None:
+    async def find(self, lookup: RevocationLookup) -> Revocation | None:
         """Return the newest termination of a task, or else its newest revocation. Safe to cancel.
 
         While the database does not answer, this waits. But the tasks of an application that revokes nothing do not
@@ -88,10 +88,10 @@ class Revoked:
         finally:
             self._waiting.discard(lookup)
 
-    async def _in_own_loop(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
+    async def _in_own_loop(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
 
-    async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
+    async def _read(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
         targets = {target for lookup in lookups for target in lookup.targets}
         result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
         stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
@@ -99,7 +99,7 @@ class Revoked:
         self._in_use = stored is not None
         return [await self._strongest(lookup, stored or []) for lookup in lookups]
 
-    async def _strongest(self, lookup: Lookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
+    async def _strongest(self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
         own = [revocation for target, revocation in stored if target in lookup.targets]
         if not own:
             return None

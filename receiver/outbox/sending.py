@@ -15,7 +15,7 @@ from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
 from receiver.outbox.keys import DJANGO_TASK, is_derived
 from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, outcome_of
-from receiver.outbox.request import task_in
+from receiver.outbox.request import decode_request
 from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.records.outbox.states import RowState
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.sdk import OrbitClient
-    from receiver.records.outbox.claims import Claimed
+    from receiver.records.outbox.claims import DueTask
 
-    _Tasks = dict[Claimed, tuple[str, SubmitTask, TraceContext | None]]
+    _Tasks = dict[DueTask, tuple[str, SubmitTask, TraceContext | None]]
 
-OFFER_S: Final = 1.0
+OFFER_TIMEOUT_S: Final = 1.0
 """After so long, a task is also submitted by HTTP, because a task can block the worker's event loop."""
 
 
@@ -60,18 +60,18 @@ class Sender:
         self._removed_until = removed_until
         self._queue_id = client.credentials.queue_id
 
-    def are_for_others(self, rows: list[Claimed], worker: OwnWorker | None) -> bool:
+    def are_for_others(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
         """Whether there are rows, and the worker `leaves_to_others` all of them."""
         if worker is None or not rows:
             return False
         try:
-            return all(worker.leaves_to_others(task_in(row.request, self._queue_id)) for row in rows)
+            return all(worker.leaves_to_others(decode_request(row.request, self._queue_id)) for row in rows)
         except (InvalidJSON, msgspec.MsgspecError):
             return False
 
     async def send(
-        self, rows: list[Claimed], worker: OwnWorker | None, *, ambiguous: bool
-    ) -> dict[Claimed, SendResult]:
+        self, rows: list[DueTask], worker: OwnWorker | None, *, ambiguous: bool
+    ) -> dict[DueTask, SendResult]:
         """Return the outcome of each row. Safe to cancel: Orbit recognises the keys when they are sent again."""
         outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
@@ -86,7 +86,7 @@ class Sender:
                 continue
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
-                tasks[row] = row.key, task_in(row.request, self._queue_id), trace
+                tasks[row] = row.key, decode_request(row.request, self._queue_id), trace
             except (InvalidJSON, msgspec.MsgspecError):
                 outcomes[row] = DAMAGED
         # If some have to wait anyway, one request keeps their order, and all workers share them.
@@ -96,7 +96,7 @@ class Sender:
             outcomes |= await self._by_http(rest)
         return outcomes
 
-    async def _through(self, worker: OwnWorker, tasks: _Tasks) -> dict[Claimed, SendResult]:
+    async def _through(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
         """Return the outcomes of the tasks that were accepted."""
         with tracing.submission(self._queue_id):
             offers = {
@@ -105,11 +105,11 @@ class Sender:
                 if (offer := worker.offer(key, task, trace or tracing.current())) is not None
             }
             if offers:
-                await asyncio.wait(offers.values(), timeout=OFFER_S)
+                await asyncio.wait(offers.values(), timeout=OFFER_TIMEOUT_S)
         ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
         return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in ids.items() if task_id}
 
-    async def _by_http(self, tasks: _Tasks) -> dict[Claimed, SendResult]:
+    async def _by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
             digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)

@@ -18,12 +18,12 @@ from orbit.sdk import InvalidRequest
 from receiver.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
 from receiver.handler.guard import NotAllowed
 from receiver.outbox import after
-from receiver.outbox.activity import note_write
 from receiver.outbox.autocommit import has_autocommit
-from receiver.outbox.request import row_of
-from receiver.records.outbox.core import TaskInsert, core_insert, with_colons
+from receiver.outbox.poll_timer import note_write
+from receiver.outbox.request import build_row
 from receiver.records.outbox.inserts import outbox_advice, query_for_keys
-from receiver.records.outbox.progress import query
+from receiver.records.outbox.progress import progress_query
+from receiver.records.outbox.sqlalchemy_insert import TaskInsert, build_core_insert, to_named_style
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from receiver.handler.transaction import CallScope
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 NOT_EXECUTED: Final = (
     "outbox.task() or statement() made a statement that was never executed: pass it to execute() of SQLAlchemy or of"
@@ -54,7 +54,7 @@ class _Before(TextClause):
     inherit_cache = True
 
 
-PROGRESS: Final = _Query(with_colons(query()))
+PROGRESS: Final = _Query(to_named_style(progress_query()))
 """Its parameters are `progress.parameters`."""
 
 
@@ -68,11 +68,11 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
 
     Raises InvalidRequest for a task that Orbit would refuse because of its form.
     """
-    return statement_of(row_of(handler, payload, key, options))
+    return build_insert(build_row(handler, payload, key, options))
 
 
-def statement_of(row: dict[str, Any]) -> TaskInsert:
-    """Return the INSERT for the values of `row_of`, or for those of `by_payload`.
+def build_insert(row: dict[str, Any]) -> TaskInsert:
+    """Return the INSERT for the values of `build_row`, or for those of `by_payload`.
 
     Call this directly from the function that the application has called, because the warning about an unexecuted
     statement names that function's caller.
@@ -81,20 +81,20 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
         for check in BEFORE_SUBMIT_CHECKS:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
-    awaited = after.keys_to_find(row), row["queue_id"]
+    awaited = after.required_keys(row), row["queue_id"]
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.end_callbacks.append(partial(request.require, call))
-    insert = core_insert(row, request.take)
+    insert = build_core_insert(row, request.take)
     insert.key, insert.awaited = row["operation_key"], awaited
     return insert
 
 
-def statement_before(write: Write) -> TextClause:
+def build_companion_statement(write: CompanionWrite) -> TextClause:
     """Return a statement that goes before a task's INSERT. A session chooses its engine as it does for the task."""
     sql, values = write
-    return _Before(with_colons(sql)).bindparams(
+    return _Before(to_named_style(sql)).bindparams(
         **{name: value for name, value in values.items() if f"%({name})s" in sql}
     )
 
@@ -130,7 +130,7 @@ class _Request:
             warnings.warn_explicit(NOT_EXECUTED, RuntimeWarning, self._file, self._line)
 
 
-def excuse_newest() -> None:
+def excuse_newest_statement() -> None:
     """Do not warn if the caller's last statement is never executed, because the application gets an error."""
     if request := _NEWEST.get()():
         request.excuse()
@@ -139,7 +139,7 @@ def excuse_newest() -> None:
 @event.listens_for(Engine, "handle_error")
 def _explain(context: ExceptionContext) -> None:
     """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
-    excuse_newest()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
+    excuse_newest_statement()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
 
@@ -170,7 +170,7 @@ def _require_awaited(cursor: Any, _text: str, _values: object, context: Any) -> 
     """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
     if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited[0]:
         cursor.execute(query_for_keys(*insert.awaited))
-        after.require_found(insert.awaited[0], cursor.fetchall())
+        after.check_keys_exist(insert.awaited[0], cursor.fetchall())
 
 
 def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.app import exactly_once
-from receiver.outbox.request import by_payload, row_of
-from receiver.records.access import named
+from receiver.outbox.request import build_row, with_payload_comparison
+from receiver.records.access import pyformat_sql
 from receiver.records.outbox.inserts import insert_for
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ _log: Final = get_logger(__name__)
 
 def failure_notice_row(event: Event, end: Mapping[str, object] | None = None) -> dict[str, Any] | None:
     """Return the row for the outbox, or None if the event is no body of Celery. Without `end`, a person has decided."""
-    if exactly_once.versions_in(event) not in exactly_once.CELERY_BODIES:
+    if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
         _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
@@ -31,10 +31,10 @@ def failure_notice_row(event: Event, end: Mapping[str, object] | None = None) ->
 
     if end is None:
         end = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
-    task = conversion.build_discard_announcement(exactly_once.payload_in(event), event.event_id, end)
-    return by_payload(row_of(*task), task.key)
+    task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, end)
+    return with_payload_comparison(build_row(*task), task.key)
 
 
 def notice_insert_statement(row: dict[str, Any]) -> Statement:
     """Return the INSERT of such a row, in the form that a lane executes."""
-    return named(insert_for(row))
+    return pyformat_sql(insert_for(row))

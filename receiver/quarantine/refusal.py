@@ -13,7 +13,7 @@ import msgspec
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_key
-from receiver.app.exactly_once import CELERY_BODIES, payload_in, versions_in
+from receiver.app.exactly_once import CELERY_BODIES, handed_back_payload, handed_back_versions
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 
 if TYPE_CHECKING:
@@ -106,9 +106,9 @@ def _exception_message(event: Event, error: Exception) -> str | None:
     """Only for Celery, because Orbit also keeps the messages of its ordinary tasks, and those of no others."""
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
-    if versions_in(event) not in CELERY_BODIES:
+    if handed_back_versions(event) not in CELERY_BODIES:
         return None
-    if msgspec.json.decode(payload_in(event), type=_CeleryMessage).encrypted is not None:
+    if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:
         return ENCRYPTED
     text = str(TracebackException(type(error.error), error.error, None, limit=0))  # it survives a broken `__str__`
     return text[:DETAIL_LENGTH].encode(errors="backslashreplace").decode() or None

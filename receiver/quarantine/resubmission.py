@@ -16,14 +16,14 @@ from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app import exactly_once
-from receiver.app.encrypted import for_key, plain_payload
+from receiver.app.encrypted import decrypt_payload, handler_for_key
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.handler.guard import NotAllowed
-from receiver.outbox.request import by_payload, row_of
-from receiver.outbox.statement import statement_before, statement_of
+from receiver.outbox.request import build_row, with_payload_comparison
+from receiver.outbox.statement import build_companion_statement, build_insert
 from receiver.records.outbox import successors
-from receiver.records.outbox.transitions import FOLLOW_TEXT
-from receiver.records.quarantine import MOST
+from receiver.records.outbox.transitions import POINT_TO_TASK_TEXT
+from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
@@ -41,15 +41,15 @@ def make_handler(app: App) -> OnResult:
     async def resubmit(tx: Transaction, event: Event) -> None:
         if not is_ready(app, event):
             raise NotAllowed(_REFUSAL)
-        payload = exactly_once.payload_in(event)
+        payload = exactly_once.handed_back_payload(event)
         if (task := _find_task(app, event)) is not None:
-            version = (exactly_once.versions_in(event) or "").partition(" ")[0]
-            await _submit(tx, event, task, plain_payload(version, payload))
+            version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
+            await _submit(tx, event, task, decrypt_payload(version, payload))
             return
         from receiver.celery.messages import conversion
 
         made = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
-        await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
+        await tx.execute(build_insert(with_payload_comparison(build_row(*made), made.key)))
 
     return resubmit
 
@@ -58,12 +58,14 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
     """The result is stored as a success. But what waits for its key must wait for the new task; see `successors`."""
     labels = dict(event.labels)
     if event.key:
-        has_room = len(labels.keys() | {successors.LABEL}) <= LABELS_MAX
+        has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
-            labels.setdefault(successors.LABEL, event.key)
+            labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
         about = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
-        await tx.execute(statement_before((FOLLOW_TEXT, {**about, "reason": reason, "is_final": False})))
+        await tx.execute(
+            build_companion_statement((POINT_TO_TASK_TEXT, {**about, "reason": reason, "is_final": False}))
+        )
     # As it was stored, because decoding can change a value, and a label says what null means.
     await tx.execute(task.statement(Raw(payload), labels=labels))
 
@@ -76,7 +78,7 @@ def is_refusal(failure: HandlerFailed) -> bool:
 async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     """Return the open deliveries that are ready, oldest first. Raises NotCommitted. Safe to cancel."""
     ready = []
-    for entry in reversed(await quarantine.list_open(2 * MOST)):
+    for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             if (found := await quarantine.read(entry.delivery_id)) and is_ready(app, Event.parse(found[1].encode())):
                 ready.append(entry.delivery_id)
@@ -85,21 +87,21 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
 
 def is_ready(app: App, event: Event) -> bool:
     """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
-    if exactly_once.versions_in(event) in exactly_once.CELERY_BODIES and app.celery is not None:
+    if exactly_once.handed_back_versions(event) in exactly_once.CELERY_BODIES and app.celery is not None:
         from receiver.celery.messages import conversion
 
         return conversion.calls_ordinary_task(
-            app.celery, conversion.parse_and_decrypt_message(exactly_once.payload_in(event))
+            app.celery, conversion.parse_and_decrypt_message(exactly_once.handed_back_payload(event))
         )
     task = _find_task(app, event)
     return task is not None and task.body is None
 
 
 def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
-    versions = exactly_once.versions_in(event) or ""
+    versions = exactly_once.handed_back_versions(event) or ""
     key_id = key_id_in(versions)
     for task in app.tasks:
-        handler = task.handler if key_id is None else for_key(task.handler, key_id)
+        handler = task.handler if key_id is None else handler_for_key(task.handler, key_id)
         if (task.name, exactly_once.versions_of(handler)) == (event.handler, versions):
             return task
     return None

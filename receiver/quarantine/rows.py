@@ -13,12 +13,12 @@ from orbit.protocol.events.event import Event
 from receiver.app import exactly_once
 from receiver.flows import repairs
 from receiver.inbox.outcome import Outcome
-from receiver.outbox.activity import note_write
+from receiver.outbox.poll_timer import note_write
 from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
 from receiver.records import quarantine, view_sql
-from receiver.records.access import LONG_AGO, Rows, if_migrated, keyset_pages
-from receiver.records.quarantine import MOST, State
+from receiver.records.access import LONG_AGO, RowReader, if_migrated, keyset_pages
+from receiver.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 
 CALL_S: Final = 5.0
 
-_BODY_MARK: Final = f'"{exactly_once.MARK}":'
+_BODY_MARK: Final = f'"{exactly_once.MARKER_KEY}":'
 
 
 class QuarantineFull(Exception):
     """Every row has an event that waits for a person."""
 
     def __str__(self) -> str:
-        return f"the quarantine already has {MOST} events that wait for a person"
+        return f"the quarantine already has {MAX_EVENTS} events that wait for a person"
 
 
 class QuarantineEntry(NamedTuple):
@@ -51,7 +51,7 @@ class QuarantineEntry(NamedTuple):
 
     delivery_id: str
     reason: Outcome
-    state: State
+    state: QuarantineState
     times_seen: int
     last_seen_at: datetime
     event_id: str | None
@@ -68,7 +68,7 @@ class QuarantineEntry(NamedTuple):
     @property
     def is_retry_requested(self) -> bool:
         """Whether a worker will try the event again because a person has asked for it. It may be discarded."""
-        return self.times_seen == 0 and self.state is not State.STORED
+        return self.times_seen == 0 and self.state is not QuarantineState.STORED
 
     @property
     def has_given_up(self) -> bool:
@@ -90,7 +90,7 @@ class Quarantine:
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str) -> None:
         self._lane = lane
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._rows = Rows(lane, self._scope, CALL_S)
+        self._rows = RowReader(lane, self._scope, CALL_S)
         self._fetch = self._rows.fetch
 
     async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
@@ -109,11 +109,11 @@ class Quarantine:
                 "recorded_event_id": other[0],
                 "recorded_sha256": other[1],
             }
-            if (await tx.execute(quarantine.AGAIN, {**key, **said})).rowcount:
+            if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **said})).rowcount:
                 return
-            full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MOST
+            full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
             if full and await tx.fetch_one(quarantine.READ, key) is None:
-                finished = await tx.fetch_one(quarantine.FINISHED, self._scope)
+                finished = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
                 if finished is None:
                     raise QuarantineFull
                 await tx.execute(quarantine.REUSE, {**key, "delivery_id": finished[0], "new_id": refused.delivery_id})
@@ -124,7 +124,7 @@ class Quarantine:
 
     async def list_entries(self) -> list[QuarantineEntry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
-        return [_entry_from_row(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MOST)]
+        return [_entry_from_row(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MAX_EVENTS)]
 
     async def list_open(self, most: int) -> list[QuarantineEntry]:
         """Return the entries that wait for a person, the last seen first."""
@@ -136,7 +136,7 @@ class Quarantine:
         Without the table, there are none.
         """
         member = f'"key":{msgspec.json.encode(key or "").decode()}'
-        rows = await self._rows.fetch_if_migrated(quarantine.ABOUT, id=an_id or "", member=member, most=20)
+        rows = await self._rows.fetch_if_migrated(quarantine.SEARCH, id=an_id or "", member=member, most=20)
         return [_entry_from_row(row) for row in rows]
 
     async def discarded_event_ids(self) -> set[str]:
@@ -171,7 +171,7 @@ class Quarantine:
 
     async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
         """Return the events of these deliveries. A large one comes without its value or its arguments."""
-        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=exactly_once.MARK)
+        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=exactly_once.MARKER_KEY)
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
@@ -179,20 +179,22 @@ class Quarantine:
         rows = await self._fetch(quarantine.READ, delivery_id=delivery_id)
         return (_entry_from_row(rows[0][:-1]), rows[0][-1]) if rows else None
 
-    async def read_states(self, delivery_ids: Collection[str]) -> dict[str, State]:
+    async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
         """Return the states of those deliveries that have an entry."""
-        return {one: State(state) for one, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))}
+        return {
+            one: QuarantineState(state) for one, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))
+        }
 
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
         """Return the deliveries whose events wait for a person."""
-        rows = await Rows(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
+        rows = await RowReader(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
     async def discard(self, *delivery_ids: str) -> None:
         """Mark events as not needed, and end their requests. If one is for a body of Celery, announce its failure."""
         if not delivery_ids:
             return
-        for (delivery_id,) in await self._fetch(quarantine.BODIES, ids=list(delivery_ids), mark=_BODY_MARK):
+        for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
             if (found := await self.read(delivery_id)) is not None:  # one by one, because events can be large
                 with suppress(InvalidJSON, InvalidValue):
                     await self.give_up(delivery_id, Event.parse(found[1].encode()))
@@ -223,11 +225,11 @@ class Quarantine:
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. A request that is not carried out yet stays one request."""
         if delivery_ids:
-            await self._change(quarantine.REQUEST, ids=list(delivery_ids))
+            await self._change(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
 
     async def requested_retries(self) -> AsyncIterator[str]:
         """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
-        async for page in self._rows.pages(quarantine.REQUESTS, MOST):
+        async for page in self._rows.pages(quarantine.RETRY_REQUESTS, MAX_EVENTS):
             for (delivery_id,) in page:
                 yield delivery_id
 
@@ -257,7 +259,7 @@ class Quarantine:
 
         The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
         """
-        await self._change(quarantine.ACCEPTED, delivery_id=delivery_id, event_sha256=sha256)
+        await self._change(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
 
     async def _change(self, statement: Statement, **given: str | list[str]) -> None:
         await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
@@ -268,4 +270,6 @@ def _entry_from_row(row: tuple[Any, ...]) -> QuarantineEntry:
     *_, key, handler = read_identifiers(row[-1].rstrip(",") + "}")
     entry = QuarantineEntry._make((*row[:-1], key, handler, None))
     detail, message = split_detail(entry.detail)
-    return entry._replace(state=State(entry.state), reason=Outcome(entry.reason), detail=detail, message=message)
+    return entry._replace(
+        state=QuarantineState(entry.state), reason=Outcome(entry.reason), detail=detail, message=message
+    )

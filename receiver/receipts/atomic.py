@@ -12,7 +12,7 @@ from django.db import Error, connections, transaction
 from receiver.app.extension import EXTENSIONS
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox import outages
-from receiver.outbox.tenants import qualified
+from receiver.outbox.tenants import qualify_tables
 
 _ADVICE: Final = {
     1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
@@ -154,7 +154,7 @@ class AtomicTransaction:
     def _executed(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
         with self.connection.cursor() as cursor:
             try:
-                cursor.execute(qualified(sql, self._database) if self._database else sql, values)
+                cursor.execute(qualify_tables(sql, self._database) if self._database else sql, values)
             except Error as error:
                 if advice := _ADVICE.get(self.errno_of(error) or 0):
                     error.args = (error.args[0], f"{advice} ({error.args[1]})")

@@ -214,7 +214,7 @@ class Call:
         self._has_sent_commit = True
         # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
         with self._waiting():
-            outages.repeat(self._transaction.commit, can_repeat=lambda _: False)
+            outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(self._run.context.attempt_id, 0, stored.text)
 
     def _stored(self, value: object) -> values.Stored:
@@ -241,14 +241,14 @@ class Call:
 
     def _waiting(self) -> AbstractContextManager[None]:
         """The task's own way to wait also pauses its time limits, but would block an event loop."""
-        if outages.is_waiting() and self._transaction.sleep_on_loop is None:
+        if outages.waits_out_outages() and self._transaction.sleep_on_loop is None:
             return nullcontext()
-        return outages.waiting(outages.Waiter(self._sleep))
+        return outages.waiting_out_outages(outages.OutageWaiter(self._sleep))
 
     def _begin_patiently(self) -> receipts.Receipt | None:
         with self._waiting():
             try:
-                return outages.repeat(self._begin, self._is_temporary)
+                return outages.retry_during_outage(self._begin, self._is_temporary)
             except Exception as error:
                 if not self._is_temporary(error):
                     raise
@@ -291,7 +291,7 @@ class Call:
         while True:
             rows = self._transaction.fetch(receipts.SHORT_VALUES, self._row | {"after": after})
             yield rows
-            if len(rows) < receipts.PAGE:
+            if len(rows) < receipts.PAGE_SIZE:
                 return
             after = rows[-1][0]
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 from msgspec import UNSET
 
 from orbit.sdk.usercode.functions import called, yields
-from receiver.app.once import MARK
+from receiver.app.once import MARKER_ATTRIBUTE
 from receiver.django.installed import is_django_app_configured
 from receiver.receipts import eager
 from receiver.receipts.call import INSIDE, Call, name_of
@@ -109,7 +109,7 @@ def once(
         with suppress(ValueError):
             vars(wrapper)["__signature__"] = inspect.signature(function)
     if not step_key:
-        vars(wrapper)[MARK] = wrapper
+        vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
     return wrapper
 
 

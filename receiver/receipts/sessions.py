@@ -20,12 +20,12 @@ from sqlalchemy.util import await_only
 
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
-from receiver.outbox.tenants import qualified
+from receiver.outbox.tenants import qualify_tables
 from receiver.receipts import deferred_tasks, guarded, pending_work
 from receiver.receipts.binding import Binding, current_binding
 from receiver.receipts.default_bind import AmbiguousBind, bind_of
 from receiver.receipts.runs import current_run, logged_error
-from receiver.records.outbox.core import with_colons
+from receiver.records.outbox.sqlalchemy_insert import to_named_style
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
@@ -266,7 +266,7 @@ class SessionTransaction:
 @lru_cache(256)
 def _statement(sql: str, database: str | None) -> TextClause:
     """Receipts stay in the engine's database, even if the task changes to a tenant's."""
-    return text(qualified(with_colons(sql), database.replace(":", r"\:")) if database else with_colons(sql))
+    return text(qualify_tables(to_named_style(sql), database.replace(":", r"\:")) if database else to_named_style(sql))
 
 
 @lru_cache(256)

@@ -32,13 +32,13 @@ def sql(text: str) -> Statement:
     return with_names(text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id"))
 
 
-def named(text: str) -> Statement:
+def pyformat_sql(text: str) -> Statement:
     """Return a statement whose parameters are written as `%(name)s`, because a sender's driver executes it too."""
     return Statement(_DRIVERS_PARAMETER.sub("%s", text), tuple(_DRIVERS_PARAMETER.findall(text)))
 
 
 @dataclass(frozen=True, slots=True)
-class Rows:
+class RowReader:
     """Reads the rows of one consumer and queue. Raises NotCommitted after at most `tries` tries. Safe to cancel."""
 
     lane: Lane | LanePool
@@ -52,7 +52,7 @@ class Rows:
             return []
         values = {name: value for name, value in self.scope.items() if name in statement.names} | given
         read = partial(self.lane.read, lambda tx: tx.fetch(statement, values), budget_s=self.budget_s)
-        return await again(read, self.tries)
+        return await retry_transient(read, self.tries)
 
     async def fetch_if_migrated(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
         """Like `fetch`, but a table that is missing or hidden from the account has no rows."""
@@ -92,7 +92,9 @@ async def execute_each(tx: Transaction, statement: Statement, rows: Sequence[Seq
     return len(rows)
 
 
-async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False) -> T:
+async def retry_transient(
+    call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False
+) -> T:
     """Make a call up to `tries` times, while it fails with a temporary error of the database.
 
     After an unconfirmed COMMIT, the call is only repeated if it is `idempotent`.

@@ -19,7 +19,7 @@ _ANY_SIZE: Final = 1 << 31
 _ADDED: Final = frozenset({"result_sha256", "kept_sha256"})
 
 
-class Body(Enum):
+class BodyState(Enum):
     """Whether the stored text of an event is as it arrived, was pruned, or was changed in another way."""
 
     WHOLE = "whole"
@@ -45,16 +45,16 @@ def without_result(text: str) -> str | None:
     return strict.canonical(rest).decode()
 
 
-def body_of(text: str, sha256: str) -> Body:
+def classify_body(text: str, sha256: str) -> BodyState:
     """Compare a stored text with the digest of the event that arrived."""
     if _digest(text.encode()) == sha256:
-        return Body.WHOLE
+        return BodyState.WHOLE
     try:
         kept = _kept.decode(text).kept_sha256
     except msgspec.MsgspecError:
-        return Body.CHANGED
+        return BodyState.CHANGED
     rest = text.replace(f'"kept_sha256":"{kept}",', "", 1)
-    return Body.PRUNED if _digest(rest.encode()) == kept else Body.CHANGED
+    return BodyState.PRUNED if _digest(rest.encode()) == kept else BodyState.CHANGED
 
 
 def _digest(data: bytes) -> str:

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 LIFETIME_S: Final = 60
 """How long a message can be read. Only the database's clock decides that."""
-PAGE: Final = 16
-MESSAGE_BYTES: Final = 2**24 - 1
+PAGE_SIZE: Final = 16
+MAX_MESSAGE_BYTES: Final = 2**24 - 1
 """What the column holds."""
 
 LOCK_EXPIRED: Final = sql(
@@ -41,7 +41,7 @@ READ: Final = sql(
     "SELECT message_id, queue_id, message FROM receiver_control FORCE INDEX (by_mailbox)"
     " WHERE mailbox = $mailbox AND expires_at > UTC_TIMESTAMP(6) AND queue_id IN ('', $queue_id)"
     " AND created_at > UTC_TIMESTAMP(6) - INTERVAL $age_us MICROSECOND AND message_id NOT IN ($seen)"
-    f" ORDER BY expires_at LIMIT {PAGE}"
+    f" ORDER BY expires_at LIMIT {PAGE_SIZE}"
 )
 
 LOCK_TO_DELETE: Final = sql(
@@ -51,12 +51,14 @@ LOCK_TO_DELETE: Final = sql(
 DELETE: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
 
 
-def new_row(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:
+def new_row_parameters(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:
     """Return the parameters of ADD. OVERWRITE also needs the `slot`."""
     return {"queue_id": queue_id, "mailbox": mailbox, "message_id": uuid4().hex, "message": text}
 
 
-def unread(queue_id: str, mailbox: str, seen: Collection[str], age_s: float = LIFETIME_S) -> dict[str, Parameter]:
+def read_parameters(
+    queue_id: str, mailbox: str, seen: Collection[str], age_s: float = LIFETIME_S
+) -> dict[str, Parameter]:
     """Return the parameters of READ, for the messages that are younger than `age_s`."""
     age_us = int(min(age_s, LIFETIME_S) * 1_000_000)
     return {"queue_id": queue_id, "mailbox": mailbox, "age_us": age_us, "seen": list(seen) or [""]}

@@ -27,14 +27,14 @@ SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox G
 """List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} {_THESE}")
-AMONG: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE}")
+STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE}")
 # For MySQL, a text with a number that does not fit into a double is not JSON.
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
     f" ELSE event COLLATE utf8mb4_bin END, event_sha256, applied, accepted_at FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) ORDER BY accepted_at, event_id"
 )
-ABOUT: Final = sql(
+KEYS_AND_TIMES: Final = sql(
     f"SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at') FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) AND JSON_VALID(event)"
 )
@@ -53,17 +53,17 @@ SMALL_PAGE: Final = sql(f"SELECT {_SMALL_ROW} FROM {_BY_ID} WHERE {_NEXT}")
 TASK_PAGE: Final = sql(
     f"SELECT {_SMALL_ROW} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT}"
 )
-DUE_PAGE: Final = sql(
+PRUNABLE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT}"
 )
 """Read a page of ids for a prune, each with the size of its event, or with NULL if there is nothing to prune. An event
 can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
 
-HOLD: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
+LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
 LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_THESE}")
-SHORTEN: Final = sql(
+REMOVE_RESULT: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
 )
 REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_THESE}")
@@ -72,30 +72,30 @@ INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
-INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
-TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
+CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
+CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
 _SEARCH: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
-TIMES: Final = sql(f"{_SEARCH} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
+TIME_RANGE: Final = sql(f"{_SEARCH} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
 NEWEST: Final = sql(f"{_SEARCH} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count")
 OLDER: Final = sql(
     f"{_SEARCH} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
     " AND (accepted_at < $at OR event_id < $event_id) ORDER BY accepted_at DESC, event_id DESC LIMIT $count"
 )
-STORED: Final = sql(
+COUNT_IN_PERIOD: Final = sql(
     f"{_SEARCH} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
 )
 _SINCE: Final = (
     "SELECT /*+ INDEX(receiver_inbox by_time) */ event_id FROM receiver_inbox WHERE $scope AND accepted_at >= $since"
 )
-SINCE: Final = sql(_SINCE)
-ALL_SINCE: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
+IDS_SINCE: Final = sql(_SINCE)
+IDS_SINCE_LOCKING: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
 """Unlike SINCE, this also waits for rows that are not committed yet."""
 
 # Unlike MySQL's JSON functions, this reads only the beginning of a large event, and cannot fail an INSERT.
 _KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""
-KEY_INDEX: Final = f"CREATE INDEX by_key ON receiver_inbox (({_KEY_HASH.format('event')}))"
-KEYED: Final = sql(
+CREATE_KEY_INDEX: Final = f"CREATE INDEX by_key ON receiver_inbox (({_KEY_HASH.format('event')}))"
+IDS_BY_KEY: Final = sql(
     "SELECT /*+ MAX_EXECUTION_TIME(2000) INDEX(receiver_inbox by_key) */ event_id FROM receiver_inbox WHERE $scope"
     f" AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('$member')} ORDER BY accepted_at DESC LIMIT 200"
 )
@@ -112,12 +112,12 @@ EVENTS_OF_TASK: Final = sql(
 _JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 DESCRIBE: Final = sql(
     f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
-    f" JSON_VALUE({_JSON}, '$.labels.{successors.LABEL}'), LENGTH(event)"
+    f" JSON_VALUE({_JSON}, '$.labels.{successors.RESUBMITTED_KEY_LABEL}'), LENGTH(event)"
     f" FROM {_BY_ID} WHERE $scope AND event_id IN ($event_ids)"
 )
 
 
-class Stored(NamedTuple):
+class OldEvent(NamedTuple):
     """A row of OLD_EVENTS."""
 
     accepted_at: datetime

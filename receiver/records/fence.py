@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from orbit.mysql.connection.session import SERVER_ID
-from receiver.records.access import Rows, if_migrated, sql
-from receiver.records.state import CALL_S
+from receiver.records.access import RowReader, if_migrated, sql
+from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -44,8 +44,8 @@ def _with_server(rest: str) -> Statement:
 
 
 READ: Final = _with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
-SERVER: Final = _with_server("")
-TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
+READ_SERVER: Final = _with_server("")
+CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
 RAISE: Final = sql(
     f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_HIGHER}, {_SEEN})"
     " WHERE $scope AND raised_at >= $least AND NOT paused"
@@ -62,7 +62,7 @@ RESUME: Final = sql(
 )
 
 
-class Reading(msgspec.Struct, frozen=True):
+class FenceReading(msgspec.Struct, frozen=True):
     """The fence's row at one moment.
 
     `server_run` names the server and its start. `number` comes from a counter in that server's memory, so it orders the
@@ -75,13 +75,13 @@ class Reading(msgspec.Struct, frozen=True):
     paused: bool
 
 
-def reading_of(rows: list[tuple[Any, ...]]) -> Reading | None:
+def parse_reading(rows: list[tuple[Any, ...]]) -> FenceReading | None:
     """Return the answer to READ, or None if the row is missing."""
     ((server, number, raised_at, paused),) = rows
-    return None if raised_at is None else Reading(run_of(server, number), number, raised_at, bool(paused))
+    return None if raised_at is None else FenceReading(server_run_id(server, number), number, raised_at, bool(paused))
 
 
-def run_of(server: str, number: int) -> str:
+def server_run_id(server: str, number: int) -> str:
     """The upper bits of UUID_SHORT() are the time at which the server has started, and the others count its calls.
 
     See the MySQL manual, "Miscellaneous Functions".
@@ -91,5 +91,5 @@ def run_of(server: str, number: int) -> str:
 
 async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
     """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
-    rows = await if_migrated(Rows(lane, scope, CALL_S).fetch(READ))
+    rows = await if_migrated(RowReader(lane, scope, CALL_TIMEOUT_S).fetch(READ))
     return None if rows is None else bool(rows[0][3])

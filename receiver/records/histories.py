@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection
     from datetime import datetime
 
-    from receiver.records.access import Rows
+    from receiver.records.access import RowReader
 
-PAGE: Final = 500
+PAGE_SIZE: Final = 500
 
 _BY_TASK: Final = "FROM receiver_receipts FORCE INDEX (by_task) WHERE queue_id = $queue_id"
 _BY_KEY: Final = "FROM receiver_receipts FORCE INDEX (PRIMARY) WHERE queue_id = $queue_id"
@@ -29,20 +29,20 @@ _BY_KEY: Final = "FROM receiver_receipts FORCE INDEX (PRIMARY) WHERE queue_id = 
 ANY: Final = sql(f"SELECT 1 {_BY_TASK} LIMIT 1")
 WRITERS: Final = sql(
     "SELECT task_id, task_key, COUNT(celery_id) > 0, MAX(written_at) FROM (SELECT task_id, task_key, celery_id,"
-    f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE}) AS page"
+    f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE_SIZE}) AS page"
     " GROUP BY task_id, task_key ORDER BY task_id"
 )
 """The tasks that have written receipts. An id begins with its time, so the oldest come first."""
 _KEYS: Final = sql(
     f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
-    f" ORDER BY task_key LIMIT {PAGE}) AS page ORDER BY task_key"
+    f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
 )
 COUNT: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most) AS counted"
 )
 SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
-    f" ORDER BY task_id LIMIT {PAGE}"
+    f" ORDER BY task_id LIMIT {PAGE_SIZE}"
 )
 DELETE: Final = sql(
     "DELETE FROM receiver_receipts"
@@ -61,7 +61,7 @@ KEYS_LIKE: Final = sql(
 )
 
 
-class Writer(NamedTuple):
+class ReceiptWriter(NamedTuple):
     """A row of WRITERS. `written_at` is the time of one of the task's receipts."""
 
     task_id: str
@@ -70,13 +70,13 @@ class Writer(NamedTuple):
     written_at: datetime
 
 
-async def lineages_of(rows: Rows, derived_keys: Collection[str]) -> dict[str, str]:
+async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[str, str]:
     """For those of these keys that belong to successors, return the keys of their histories."""
     found = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
     return {key: lineage for key, lineage in found if lineage}
 
 
-async def with_receipts(rows: Rows, task_keys: Collection[str]) -> set[str]:
+async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
     """Return those of these histories that have a receipt."""
     pages = keyset_pages(lambda after: rows.fetch(_KEYS, keys=list(task_keys), after=after), after="")
     return {task_key async for page in pages for (task_key,) in page}

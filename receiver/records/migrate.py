@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
 
-LOCK_S: Final = 10
+LOCK_TIMEOUT_S: Final = 10
 """How long to wait for another migration."""
 CALL_S: Final = 60.0
 
@@ -53,7 +53,7 @@ class MigrationRefused(Exception):
     """
 
 
-class Step(NamedTuple):
+class MigrationStep(NamedTuple):
     """The change from the previous version to `version`. Its statement sets the comment of its table.
 
     `shapes` are the tables that it creates or changes, as they are afterwards.
@@ -65,14 +65,14 @@ class Step(NamedTuple):
     shapes: Mapping[str, TableShape]
 
 
-def _read_steps() -> Iterator[Step]:
+def _read_steps() -> Iterator[MigrationStep]:
     """Yield a step for each file in `migrations/`. Its name begins with its version, and it creates one table."""
     for file in resources.files("receiver.records").joinpath("migrations").iterdir():
         if named := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
             (text,) = statements_in(file.read_text(encoding="utf-8"))
             table = metadata.tables[table_created_by(text)]
             statement = Statement(text.removesuffix(";").replace("%", "%%"))
-            yield Step(int(named[1]), f"create the table {table.name}", statement, shapes_of(table))
+            yield MigrationStep(int(named[1]), f"create the table {table.name}", statement, shapes_of(table))
 
 
 def table_created_by(text: str) -> str:
@@ -86,14 +86,14 @@ STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
 
-async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
+async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
     """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
 
     The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if a person has to act
     first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
     """
     async with Lane(dsn, _TIMES, name="receiver-migrate") as lane:
-        done: list[Step] = []
+        done: list[MigrationStep] = []
         while True:
             version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
             left = [step for step in steps if step.version > version]
@@ -105,7 +105,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
                 return done
             if done and left[0] is done[-1]:
                 raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
-            await define(lane, left[0].statement, budget_s=CALL_S)
+            await execute_ddl(lane, left[0].statement, budget_s=CALL_S)
             done.append(left[0])
 
 
@@ -119,17 +119,17 @@ async def _add_indexes(lane: Lane) -> None:
             await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_S)
 
 
-async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:
+async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
     """Like `Lane.define`, with the collation and the partitions for this server."""
     text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
-async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: bool) -> int:
+async def _examine(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
     """Return the version of the tables. Raises MigrationRefused if they are not as this version has them."""
     if lock:
         # A connection that has the lock gets it again. So this also works after the lane had to connect again.
-        ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_S})
+        ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_TIMEOUT_S})
         if not locked:
             raise MigrationRefused("another migration of this database is still running; wait until it has ended")
     version = await _read_version(transaction)

@@ -24,13 +24,13 @@ from typing import Final, NamedTuple
 from orbit.mysql.statement import Statement
 from receiver.records.access import sql
 
-MOST: Final = 1000
+MAX_EVENTS: Final = 1000
 """How many events are kept for each receiver name and queue. Each has at most 512 KiB.
 
 Receivers that refuse events at the same time can exceed the limit by one each.
 """
 
-KEEPS: Final = sql(
+HAS_RESULT_OF_TASK: Final = sql(
     "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
     " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
 )
@@ -49,7 +49,7 @@ SIZES_BY_EVENT: Final = sql(
 )
 
 
-class State(StrEnum):
+class QuarantineState(StrEnum):
     """What has become of a refused event."""
 
     OPEN = "open"
@@ -102,18 +102,18 @@ _COLUMNS: Final = (
 _IDS: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
 _RECENT: Final = (
     f"FROM ({_IDS} discarded_at IS NULL UNION {_IDS} delivery_id = $id UNION {_IDS} event_id = $id"
-    f" UNION ({_IDS} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MOST})) AS recent"
+    f" UNION ({_IDS} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
     " STRAIGHT_JOIN receiver_quarantine AS q ON delivery_id = id WHERE $scope"
 )
 _FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
-AGAIN: Final = sql(
+RECORD_REPEAT: Final = sql(
     "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
     f" {_DISCARDED_AGAIN} {_ONE} AND event_sha256 = $event_sha256"
 )
 COUNT: Final = sql(f"SELECT COUNT(*) {_MINE} AND discarded_at IS NULL")
-FINISHED: Final = sql(
+FIND_REUSABLE: Final = sql(
     f"SELECT delivery_id {_MINE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
 REUSE: Final = sql(
@@ -132,7 +132,7 @@ ADD: Final = Statement(
 )
 LIST: Final = sql(f"SELECT {_COLUMNS} {_RECENT} {_FIRST}")
 WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} {_FIRST}")
-ABOUT: Final = sql(
+SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_HEAD})) {_FIRST}"
 )
@@ -142,11 +142,11 @@ DISCARD: Final = sql(
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-REQUEST: Final = sql(
+REQUEST_RETRY: Final = sql(
     "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
 )
-REQUESTS: Final = sql(
+RETRY_REQUESTS: Final = sql(
     "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
     f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_FREE} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
 )
@@ -155,15 +155,15 @@ TAKE_REQUEST: Final = sql(
     f" {_ONE} AND {_IS_REQUESTED} AND {_IS_FREE}"
 )
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_NO_REQUEST}, {_DISCARDED_AGAIN} {_ONE}")
-BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
+OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_MINE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
-ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
+SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
 OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
-"""Find the ids of all events that wait for a person. There are about `MOST` at most."""
+"""Find the ids of all events that wait for a person. There are about `MAX_EVENTS` at most."""
 DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
 DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -173,7 +173,9 @@ DISCARDED_BEFORE: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
-FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
+REMOVE_FOR_EVENTS: Final = sql(
+    "DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL"
+)
 LAST_DISCARDED: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at IS NOT NULL"
     " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"

@@ -2,7 +2,7 @@
 
 The tables of older receivers have no index by time. There, the newest and oldest events can only be found by reading
 everything. So the server ends these queries after two seconds, and `TooLarge` says what to do. The web page repeats its
-queries, so it only runs them if the index exists or there are few rows: see `Tables.searchable`.
+queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgspec
 from orbit.mysql.errors import TOOK_TOO_LONG, DatabaseError
 from orbit.mysql.statement import Statement
 from receiver.records import event_sql, view_sql
-from receiver.records.access import NOW, Rows
+from receiver.records.access import NOW, RowReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import BoundStatement, Transaction
 
-CALL_S: Final = 5.0
-FEW: Final = 10_000
+CALL_TIMEOUT_S: Final = 5.0
+MAX_UNINDEXED_ROWS: Final = 10_000
 """A table with at most this many rows can be searched at any time without an index."""
 
 _BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
@@ -54,7 +54,7 @@ class TooLarge(Exception):
     """The inbox has too many rows to search it without an index. The message has the CREATE INDEX statement."""
 
     def __str__(self) -> str:
-        return f"the inbox is too large to search it by time; create an index: {event_sql.INDEX}"
+        return f"the inbox is too large to search it by time; create an index: {event_sql.CREATE_TIME_INDEX}"
 
 
 class StoredEvent(NamedTuple):
@@ -86,7 +86,7 @@ class Size(NamedTuple):
     size_bytes: int
 
 
-class Tables(NamedTuple):
+class TableStats(NamedTuple):
     """What is known about the tables without reading their rows. `now` is the time of the database."""
 
     now: datetime
@@ -96,14 +96,16 @@ class Tables(NamedTuple):
     @property
     def searchable(self) -> bool:
         """Whether events can be found by time without much work."""
-        return self.indexed or self.sizes["receiver_inbox"].rows <= FEW
+        return self.indexed or self.sizes["receiver_inbox"].rows <= MAX_UNINDEXED_ROWS
 
 
 class Queries:
     """Reads the tables of one consumer and queue. All methods raise NotCommitted, and are safe to cancel."""
 
-    def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_S) -> None:
-        self._rows = Rows(lane, {"consumer_name": consumer_name, "queue_id": queue_id}, budget_s)
+    def __init__(
+        self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_TIMEOUT_S
+    ) -> None:
+        self._rows = RowReader(lane, {"consumer_name": consumer_name, "queue_id": queue_id}, budget_s)
 
     async def event(self, event_id: str) -> StoredEvent | None:
         """Return an event with its result, or None if the inbox does not have it."""
@@ -122,49 +124,49 @@ class Queries:
         found = await self._rows.fetch(view_sql.READ, task_ids=[task_id])
         return View(*found[0]) if found else None
 
-    async def keyed(self, key: str) -> list[StoredEvent]:
+    async def events_with_key(self, key: str) -> list[StoredEvent]:
         """Return the newest events with this key, and perhaps a few whose key has the same checksum.
 
         Raises TooLarge instead of reading many rows.
         """
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
-        if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > FEW:
+        if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > MAX_UNINDEXED_ROWS:
             raise TooLarge
-        found = await self._search(event_sql.KEYED, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        found = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
         return await self.events([event_id for (event_id,) in found])
 
-    async def newest(self, count: int) -> list[str]:
+    async def newest_ids(self, count: int) -> list[str]:
         """Return the ids of the events that were stored last, newest first. Raises TooLarge."""
         return [event_id for (event_id,) in await self._search(event_sql.NEWEST, count=count)]
 
-    async def older(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
+    async def events_before(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
         """Return the `count` events before the position (`at`, `event_id`), newest first. Raises TooLarge."""
         found = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
         return (await self.events([event_id for (event_id,) in found]))[::-1]
 
-    async def stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
+    async def count_stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
         """Count the events that were stored in each period, up to a million. Raises TooLarge."""
         asked: list[BoundStatement] = [
-            (event_sql.STORED, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
+            (event_sql.COUNT_IN_PERIOD, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
         ]
         with _too_large():
             answers = await self._rows.lane.read(lambda tx: tx.together(*asked), budget_s=self._rows.budget_s)
         return [int(answer.rows[0][0]) for answer in answers]
 
-    async def times(self) -> tuple[datetime | None, datetime | None]:
+    async def time_range(self) -> tuple[datetime | None, datetime | None]:
         """Return when the oldest and the newest event were stored; None without events. Raises TooLarge."""
-        ((oldest, newest),) = await self._search(event_sql.TIMES)
+        ((oldest, newest),) = await self._search(event_sql.TIME_RANGE)
         return oldest, newest
 
-    async def tables(self) -> Tables:
+    async def tables(self) -> TableStats:
         """Return what is known about the tables without reading their rows."""
 
-        async def work(tx: Transaction) -> Tables:
+        async def work(tx: Transaction) -> TableStats:
             await tx.execute(_FRESH)
             ((now,),) = await tx.fetch(NOW)
             sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
             indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
-            return Tables(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))
+            return TableStats(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))
 
         return await self._rows.lane.read(work, budget_s=self._rows.budget_s)
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final, NamedTuple
 
-PAGE: Final = 1000
+PAGE_SIZE: Final = 1000
 _SHORT_VALUE_BYTES: Final = 1024
 
 _OF_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
@@ -43,7 +43,7 @@ READ_LOCKING: Final = (
 """A receipt and its note, for a transaction whose snapshot can be older than they are."""
 SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_OF_HISTORY} AND step > %(after)s"
-    f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE}"
+    f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
 """A page of the receipts of other attempts."""
 SAVEPOINT: Final = "SAVEPOINT receiver_once"

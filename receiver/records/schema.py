@@ -318,7 +318,7 @@ def shapes_of(*tables: Table) -> dict[str, TableShape]:
 SHAPES: Final = shapes_of(receiver_inbox, receiver_task_views)
 """The expected shapes of the two tables that a receiver cannot work without."""
 
-PLATFORM_TABLES: Final = frozenset(
+ORBIT_TABLES: Final = frozenset(
     {
         "applications",
         "credentials",

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import format_time, parse_time
-from receiver.records.access import Rows, sql
+from receiver.records.access import RowReader, sql
 from receiver.records.privileges import breaking_differences
 from receiver.records.schema import receiver_state
 
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
 
-CALL_S: Final = 10.0
+CALL_TIMEOUT_S: Final = 10.0
 """The time limit for a short call to the database outside the transaction that stores events."""
 
-OWNER: Final = ""
+SHARED_OWNER: Final = ""
 """The `consumer_name` of the values that belong to no single receiver name."""
 DATABASE_ID: Final = "database_id"
 """Each receiver writes this value at its first start, so its rows also tell who uses the database."""
@@ -37,7 +37,7 @@ TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
 """The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
 a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
 _REMOVED_UNTIL: Final = "removed_until"
-_WHOLE_DATABASE: Final = {"consumer_name": OWNER, "queue_id": ""}
+_WHOLE_DATABASE: Final = {"consumer_name": SHARED_OWNER, "queue_id": ""}
 _EMBEDDED_QUEUE: Final = "embedded_queue_id"
 """It records that the database has an embedded Orbit, because two Orbits must not take tasks from one outbox."""
 
@@ -81,9 +81,9 @@ class Note(NamedTuple):
     updated_at: datetime
 
 
-async def with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], prefix: str, most: int) -> list[Note]:
+async def read_with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], prefix: str, most: int) -> list[Note]:
     """Return the first values whose names begin so; none without the table. Raises NotCommitted. Safe to cancel."""
-    rows = await Rows(lane, scope, CALL_S).fetch_if_migrated(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
+    rows = await RowReader(lane, scope, CALL_TIMEOUT_S).fetch_if_migrated(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
     return [Note(*row) for row in rows]
 
 
@@ -117,7 +117,7 @@ async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> da
     return parse_time(text, _PRUNED_UNTIL) if text else None
 
 
-async def note_pruned(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
     """Move the time of `pruned_until` forward, never back."""
     for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
         await _move_forward(transaction, scope, name, until)
@@ -132,7 +132,7 @@ async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> d
     return parse_time(text, _REMOVED_UNTIL) if text else None
 
 
-async def note_removed(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+async def advance_removed_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
     """Move the time of `removed_until` forward, never back."""
     await _move_forward(transaction, scope, _REMOVED_UNTIL, until)
 
@@ -143,22 +143,22 @@ async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name
         await write(transaction, scope, name, format_time(until))
 
 
-async def embedded_queue(transaction: Transaction) -> str | None:
+async def read_embedded_queue(transaction: Transaction) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none."""
     return await read(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE) or None
 
 
-async def note_embedded(transaction: Transaction, queue_id: str | None) -> None:
+async def write_embedded_queue(transaction: Transaction, queue_id: str | None) -> None:
     """Record the embedded Orbit's queue, or that there is none."""
     await write(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE, queue_id or "")
 
 
-async def usable(lane: Lane | LanePool) -> str | None:
+async def why_unusable(lane: Lane | LanePool) -> str | None:
     """Return why this account cannot read and write the table, or None. Raises NotCommitted. Safe to cancel."""
-    return await lane.read(obstacle, budget_s=CALL_S)
+    return await lane.read(find_obstacle, budget_s=CALL_TIMEOUT_S)
 
 
-async def obstacle(transaction: Transaction) -> str | None:
+async def find_obstacle(transaction: Transaction) -> str | None:
     """Return why the transaction's account cannot read and write the table, or None."""
     row = await transaction.fetch_one(_PRIVILEGES)
     if row is None:

@@ -18,7 +18,7 @@ from receiver.inbox.attempts import RETRYING
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
-from receiver.records.quarantine import State
+from receiver.records.quarantine import QuarantineState
 from receiver.restore.deliveries import MAX_IDS_PER_REQUEST, fetch_events
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ async def retry_results(
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await rows.read_states(delivery_ids)
-    discarded = _entry_ids_in(State.DISCARDED, states)
+    discarded = _entry_ids_in(QuarantineState.DISCARDED, states)
     failed = [one for one in deliveries if _has_failed(one) and one.delivery_id not in discarded]
     counting_down = {one.delivery_id for one in deliveries if _is_counting_down(one)} - discarded
 
@@ -52,8 +52,12 @@ async def retry_results(
     await add_missing_rows(client, subscription_id, rows, [one for one in failed if one.delivery_id not in due])
     states = await rows.read_states(delivery_ids)
     # A receiver would copy these discards from Orbit a moment later, and so withdraw the request.
-    await rows.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & _entry_ids_in(State.OPEN, states)))
-    stored = _entry_ids_in(State.STORED, states) | (_delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys())
+    await rows.discard(
+        *(_delivery_ids_in(DeliveryState.DISCARDED, failed) & _entry_ids_in(QuarantineState.OPEN, states))
+    )
+    stored = _entry_ids_in(QuarantineState.STORED, states) | (
+        _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
+    )
     requested = states.keys() - stored - due - counting_down
     await rows.request_retry(requested)
     return stored | due | requested
@@ -76,7 +80,7 @@ async def discard_results(
     held = await discard_in_orbit(client, rows, sorted(live))
     states = await rows.read_states(delivery_ids)
     invalid = {one.delivery_id for one in tried} - states.keys()  # these cannot get a row
-    return _entry_ids_in(State.DISCARDED, states) | invalid.difference(held)
+    return _entry_ids_in(QuarantineState.DISCARDED, states) | invalid.difference(held)
 
 
 async def find_deliveries(
@@ -111,7 +115,7 @@ async def discard_in_orbit(client: OrbitClient, rows: Quarantine, delivery_ids: 
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that a receiver has now."""
     # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
     held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
-    stored = _entry_ids_in(State.STORED, await rows.read_states(held))  # these end with their acknowledgement
+    stored = _entry_ids_in(QuarantineState.STORED, await rows.read_states(held))  # these end with their acknowledgement
     return sorted(set(held) - stored)
 
 
@@ -189,5 +193,5 @@ def _delivery_ids_in(state: DeliveryState, deliveries: Collection[DeliveryRecord
     return {one.delivery_id for one in deliveries if one.state is state}
 
 
-def _entry_ids_in(state: State, states: dict[str, State]) -> set[str]:
+def _entry_ids_in(state: QuarantineState, states: dict[str, QuarantineState]) -> set[str]:
     return {delivery_id for delivery_id, found in states.items() if found is state}

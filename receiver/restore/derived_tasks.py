@@ -23,17 +23,17 @@ from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import append_plaintexts
-from receiver.outbox.keys import same_arguments
-from receiver.outbox.request import task_in
-from receiver.records.access import Rows, if_migrated
+from receiver.outbox.keys import has_same_arguments
+from receiver.outbox.request import decode_request
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.joins import changes
 from receiver.records.joins.states import OPEN_JOIN_STATES, chord_join_id
-from receiver.records.outbox import changed, claims
-from receiver.records.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked
+from receiver.records.outbox import changed_payloads, claims
+from receiver.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -76,19 +76,19 @@ async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> Compari
 
 
 async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> ComparisonCounts:
-    own, why = client.credentials.queue_id, UNKNOWN
+    own, why = client.credentials.queue_id, UNKNOWN_TO_ORBIT
     try:
         known = await _fetch_tasks(client, keys)
     except HTTPError as error:
         if error.code != ErrorCode.PERMISSION_DENIED:
             raise
-        known, why = {}, NOT_ASKED
+        known, why = {}, NO_PERMISSION
     unknown = [key for key in keys if key not in known]
-    requests = await Rows(lanes, {}, CALL_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
+    requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
     others = [key for key, request in requests if _has_other_arguments(request, known[key])]
     if groups := {one for key, request in requests for one in groups_only_in(request, bytes(known[key].payload))}:
         # First, because the rows are not compared again once they are recorded.
-        await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_S))
+        await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:
         if unknown:
@@ -101,10 +101,10 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             await transaction.execute(
                 MARK_SUBMITTED, {**these, "chosen": None, "task_ids": [one.task_id for one in known.values()]}
             )
-        await changed.note(transaction, own, others)
+        await changed_payloads.add_keys(transaction, own, others)
 
-    await lanes.run_again(record, budget_s=CALL_S)
-    changed.warn(others)
+    await lanes.run_again(record, budget_s=CALL_TIMEOUT_S)
+    changed_payloads.warn(others)
     return ComparisonCounts(len(unknown), len(others))
 
 
@@ -127,7 +127,7 @@ async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Ta
 
 def _has_other_arguments(request: bytes, first: Task) -> bool:
     try:
-        return not same_arguments(task_in(request, first.queue_id), first)
+        return not has_same_arguments(decode_request(request, first.queue_id), first)
     except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
         return True
 

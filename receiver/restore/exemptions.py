@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql
-from receiver.records.access import Rows, if_migrated
-from receiver.records.state import CALL_S, pruned_until, removed_until
+from receiver.records.access import RowReader, if_migrated
+from receiver.records.state import CALL_TIMEOUT_S, pruned_until, removed_until
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -55,13 +55,15 @@ async def read_exemptions(
     times, removals = [], []
     for one in scopes:
         rest = [event_id for event_id in event_ids if event_id not in stored]
-        stored.update(row[0] for row in await Rows(lanes, one, CALL_S).fetch(event_sql.AMONG, event_ids=rest))
+        stored.update(
+            row[0] for row in await RowReader(lanes, one, CALL_TIMEOUT_S).fetch(event_sql.STORED_IDS, event_ids=rest)
+        )
     if rest := [event_id for event_id in event_ids if event_id not in stored]:
         for one in scopes:
             discarded |= await Quarantine(lanes, **one).discarded_among(rest)
             # Only after the inbox: a prune records its time before it removes rows.
-            times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_S)))
-            removals.append(await if_migrated(lanes.read(partial(removed_until, scope=one), budget_s=CALL_S)))
+            times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_TIMEOUT_S)))
+            removals.append(await if_migrated(lanes.read(partial(removed_until, scope=one), budget_s=CALL_TIMEOUT_S)))
     return Exemptions(
         stored, discarded, max(filter(None, times), default=None), max(filter(None, removals), default=None)
     )

@@ -26,8 +26,8 @@ from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
 from receiver.records import fence, state
 from receiver.records.access import if_migrated
-from receiver.records.fence import Reading
-from receiver.records.state import CALL_S
+from receiver.records.fence import FenceReading
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.restore.fence_state import FenceState
 from receiver.setup.admission import Refusal
 
@@ -88,14 +88,14 @@ class Fence:
     async def resume(self, lanes: Lane | LanePool) -> None:
         """Declare that no restore is running. This also lets the other instances of the receiver go on."""
 
-        async def work(transaction: Transaction) -> Reading | None:
+        async def work(transaction: Transaction) -> FenceReading | None:
             await transaction.execute(fence.RESUME, self._scope)
             now = await self._read(transaction)
-            if await state.obstacle(transaction) is None:
+            if await state.find_obstacle(transaction) is None:
                 await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(now).decode())
             return now
 
-        now = await if_migrated(lanes.run(work, budget_s=CALL_S))
+        now = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
         self._memory = None if now is None else FenceState(now)
         if now is None and not self._warned:
             self._warned = True
@@ -111,7 +111,7 @@ class Fence:
         least = memory.seen.raised_at
 
         def objection(rows: list[tuple[Any, ...]] | None) -> None:
-            now = None if rows is None else fence.reading_of(rows)
+            now = None if rows is None else fence.parse_reading(rows)
             if now is None or now.paused or now.raised_at < least:
                 halt()
 
@@ -132,10 +132,10 @@ class Fence:
         A dump may already have brought the fence, which alone would look as after a failover.
         """
         if self._pauses and (memory := self._memory) is not None:
-            ((server, number),) = await transaction.fetch(fence.SERVER)
-            if fence.run_of(server, number) != memory.seen.server_run:
+            ((server, number),) = await transaction.fetch(fence.READ_SERVER)
+            if fence.server_run_id(server, number) != memory.seen.server_run:
                 with self._noting_errors(memory):
-                    await transaction.fetch(fence.TABLES)
+                    await transaction.fetch(fence.CHECK_TABLES)
 
     async def advance(self, lanes: LanePool) -> None:
         """Move the fence forward, or find out whether the restore is over.
@@ -148,7 +148,7 @@ class Fence:
             return
         with self._noting_errors(memory):
             before = memory.seen
-            now, over = await lanes.run(partial(self._advance, memory), budget_s=CALL_S)
+            now, over = await lanes.run(partial(self._advance, memory), budget_s=CALL_TIMEOUT_S)
             # Only now, because other transactions would find the fence lower than a time that is not committed.
             memory.note(before, now)
             if over and now is not None and self._memory is memory:
@@ -165,7 +165,7 @@ class Fence:
         """Learn that events are missing. With a handler, raise Refusal if that means a restore."""
         if self._pauses and (memory := self._memory) is not None:
             await self.advance(lanes)  # first, because only a write is sure to notice a failover
-            memory.note_loss(await lanes.read(self._resumed, budget_s=CALL_S))
+            memory.note_loss(await lanes.read(self._resumed, budget_s=CALL_TIMEOUT_S))
             await self.advance(lanes)
 
     async def follow_storing(self, lanes: LanePool) -> Never:
@@ -181,7 +181,7 @@ class Fence:
                 with suppress(DatabaseError):  # the next round of the loss check repeats this, and reports it
                     await self.advance(lanes)
 
-    async def _advance(self, memory: FenceState, transaction: Transaction) -> tuple[Reading | None, bool]:
+    async def _advance(self, memory: FenceState, transaction: Transaction) -> tuple[FenceReading | None, bool]:
         """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore."""
         least = memory.seen.raised_at
         # A missing row is not inserted, because the dump would then fail to insert its own.
@@ -215,18 +215,20 @@ class Fence:
             if memory.restoring and self._halt is not None:
                 self._halt()
 
-    async def _look(self, transaction: Transaction, memory: FenceState) -> Reading | None:
+    async def _look(self, transaction: Transaction, memory: FenceState) -> FenceReading | None:
         before = memory.seen  # a time that is committed during the query may be above its answer
         memory.note(before, now := await self._read(transaction))
         return now
 
-    async def _read(self, transaction: Transaction) -> Reading | None:
-        return fence.reading_of(await transaction.fetch(fence.READ, self._scope))
+    async def _read(self, transaction: Transaction) -> FenceReading | None:
+        return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))
 
-    async def _resumed(self, transaction: Transaction) -> Reading | None:
-        if await state.obstacle(transaction) is not None:
+    async def _resumed(self, transaction: Transaction) -> FenceReading | None:
+        if await state.find_obstacle(transaction) is not None:
             return None
         try:
-            return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED_NAME) or "", type=Reading)
+            return msgspec.json.decode(
+                await state.read(transaction, self._scope, _RESUMED_NAME) or "", type=FenceReading
+            )
         except msgspec.DecodeError:
             return None

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from receiver.records.fence import Reading
+    from receiver.records.fence import FenceReading
 
 LATE_ACKS_S: Final = 60.0
 """Events that a failover has lost can still be acknowledged while their lease lasts. This is twice that time."""
@@ -21,19 +21,19 @@ LATE_ACKS_S: Final = 60.0
 class FenceState:
     """What a process has seen since the last start or replay that it knows of. `seen` is the last good reading."""
 
-    seen: Reading
+    seen: FenceReading
     restoring: bool = False
     """Whether a restore was noticed. No reading takes this back, because a dump can hold any row."""
     access_denied: bool = False
     """Whether the server has refused the account since `seen`, as one that has come back empty does."""
     paused_at: datetime | None = None
     """The fence's time when its row last said `paused`."""
-    complete: Reading | None = None
+    complete: FenceReading | None = None
     """What `seen` was when the loss check last found every acknowledged event."""
     failover_until: float | None = None
     """Until this monotonic time, a loss may still come from the last failover or restart."""
 
-    def note(self, before: Reading, now: Reading | None) -> None:
+    def note(self, before: FenceReading, now: FenceReading | None) -> None:
         """Take in a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
 
         A failover or a restart can lower the fence too, but takes all tables back at once. So a lower fence means no
@@ -56,7 +56,7 @@ class FenceState:
             self.failover_until = None
         self.complete = self.seen
 
-    def note_loss(self, resumed: Reading | None) -> None:
+    def note_loss(self, resumed: FenceReading | None) -> None:
         """Record that acknowledged events are missing. `resumed` is the reading that the last start or replay left.
 
         A running server loses no committed rows by itself, so somebody is replacing its tables. The fence does not show
@@ -70,7 +70,7 @@ class FenceState:
         )
         self.restoring |= not is_declared_over
 
-    def is_over(self, now: Reading, resumed: Reading | None) -> bool:
+    def is_over(self, now: FenceReading, resumed: FenceReading | None) -> bool:
         """Return whether a start or a replay has followed the restore. `resumed` is the reading that the last one left.
 
         It has if it lifted the pause in the row. It can also come before this process has written that pause, and then

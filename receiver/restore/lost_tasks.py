@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import HTTPError, InvalidRequest
-from receiver.records.outbox.rows import Listed
+from receiver.records.outbox.rows import TaskList
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.sdk import OrbitClient
-    from receiver.records.outbox.rows import Entry, Outbox
+    from receiver.records.outbox.rows import Outbox, OutboxEntry
 
 RECENT_ROWS: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
@@ -44,7 +44,7 @@ class RecentLostTasks(NamedTuple):
     Rows that were submitted before `since` were not compared. `unfinished` is why not all the others were.
     """
 
-    tasks: Listed = Listed()
+    tasks: TaskList = TaskList()
     since: datetime | None = None
     unfinished: str | None = None
 
@@ -59,7 +59,7 @@ async def find_recent_lost_tasks(
     try:
         async with asyncio.timeout(COMPARE_TIMEOUT_S):
             if is_brief:
-                chosen = await outbox.some_unanswered(since, SPOT_CHECKS)
+                chosen = await outbox.sample_without_result(since, SPOT_CHECKS)
                 keys += (one.key for one in await _lost_among(client, chosen, removed_until))
             else:
                 async for page in find_lost_tasks(client, outbox, removed_until, since):
@@ -68,7 +68,7 @@ async def find_recent_lost_tasks(
         unfinished = str(error)
     except TimeoutError:
         unfinished = _TOO_SLOW
-    return RecentLostTasks(await outbox.listed(keys) if keys else Listed(), since, unfinished)
+    return RecentLostTasks(await outbox.describe_tasks(keys) if keys else TaskList(), since, unfinished)
 
 
 async def find_lost_tasks(
@@ -76,19 +76,19 @@ async def find_lost_tasks(
     outbox: Outbox,
     removed_until: Callable[[], Awaitable[str | None]],
     since: datetime | None = None,
-) -> AsyncIterator[list[Entry]]:
+) -> AsyncIterator[list[OutboxEntry]]:
     """Yield pages of the submitted rows that have no stored result, and whose tasks Orbit does not have.
 
     A task that Orbit's retention may have removed is not lost. Raises MayNotAsk, OrbitError and NotCommitted. Safe to
     cancel.
     """
-    async for entries in outbox.unanswered(since):
+    async for entries in outbox.pages_without_result(since):
         yield await _lost_among(client, entries, removed_until)
 
 
 async def _lost_among(
-    client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
-) -> list[Entry]:
+    client: OrbitClient, entries: list[OutboxEntry], removed_until: Callable[[], Awaitable[str | None]]
+) -> list[OutboxEntry]:
     # The client joins these calls into a few requests.
     known = await asyncio.gather(*(_is_in_orbit(client, one) for one in entries))
     unknown = [one for one, has in zip(entries, known, strict=True) if not has]
@@ -100,8 +100,8 @@ async def _lost_among(
 
 
 async def find_removed_tasks(
-    client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
-) -> list[Entry]:
+    client: OrbitClient, entries: list[OutboxEntry], removed_until: Callable[[], Awaitable[str | None]]
+) -> list[OutboxEntry]:
     """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `find_lost_tasks` does."""
     if not entries or not (until := await removed_until()):
         return []
@@ -110,7 +110,7 @@ async def find_removed_tasks(
     return [one for one, has in zip(old, known, strict=True) if not has]
 
 
-async def _is_in_orbit(client: OrbitClient, entry: Entry) -> bool:
+async def _is_in_orbit(client: OrbitClient, entry: OutboxEntry) -> bool:
     try:
         await client.get_task(entry.task_id or "")
     except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back
@@ -124,7 +124,7 @@ async def _is_in_orbit(client: OrbitClient, entry: Entry) -> bool:
     return True
 
 
-def _may_be_removed(entry: Entry, removed_until: datetime) -> bool:
+def _may_be_removed(entry: OutboxEntry, removed_until: datetime) -> bool:
     """Whether the task is old enough to have finished by this time.
 
     A task is older than its row if a replay, or the application, has written a key that Orbit already had. So the

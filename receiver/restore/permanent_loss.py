@@ -85,7 +85,7 @@ class PermanentLosses:
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored note, the lost events that Orbit has removed, and the lost events that it still has."""
-        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _LossRecord()
+        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
         removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
         times: dict[str, datetime | None] = {
             one.event_id: parse_time(one.occurred_at, "occurred_at") for one in (removed.entries if removed else ())
@@ -105,8 +105,8 @@ class PermanentLosses:
         return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
     async def _save(self, before: _LossRecord, note: _LossRecord) -> None:
-        if note != before and await state.usable(self._lanes) is None:
-            await self._lanes.run(partial(self._write, before, note), budget_s=state.CALL_S)
+        if note != before and await state.why_unusable(self._lanes) is None:
+            await self._lanes.run(partial(self._write, before, note), budget_s=state.CALL_TIMEOUT_S)
 
     async def _write(self, before: _LossRecord, note: _LossRecord, transaction: Transaction) -> None:
         stored = await state.setdefault(transaction, self._scope, self._name, "{}")

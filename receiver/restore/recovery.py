@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.restore.replay import ReplaySelection, open_replay
 from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import check_binding
@@ -46,7 +46,7 @@ class Recovery:
         """
         with self._pausing_on_refusal():
             await self.fence.advance(self.lanes)
-            await self.lanes.read(self.admission.check_notes, budget_s=CALL_S)
+            await self.lanes.read(self.admission.check_notes, budget_s=CALL_TIMEOUT_S)
 
     async def check_loss(self) -> None:
         """Pause the receiver if only a restore can explain that events are missing."""

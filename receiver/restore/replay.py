@@ -39,7 +39,7 @@ from receiver.inbox.queue import Entry, InboxQueue
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
-from receiver.records.state import usable
+from receiver.records.state import why_unusable
 from receiver.restore.deliveries import filter_by_state
 from receiver.restore.derived_tasks import compare_derived_tasks
 from receiver.restore.exemptions import read_exemptions
@@ -201,7 +201,7 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
-        if not dry_run and selection.source is ReplaySource.EARLIER and await usable(self._aside) is not None:
+        if not dry_run and selection.source is ReplaySource.EARLIER and await why_unusable(self._aside) is not None:
             # These events have no delivery that keeps `prune --tasks` from removing them. Without the table, the prune
             # could not record that, and the next replay would store them again.
             raise ReplayRefused(

@@ -98,7 +98,7 @@ class LossWatch:
     async def _round(self) -> None:
         if self._before is not None:
             await self._before()
-        if not self._usable and await state.usable(self._lanes) is not None:
+        if not self._usable and await state.why_unusable(self._lanes) is not None:
             return  # the receiver has logged this at its start
         self._usable = True
         await self._compare()

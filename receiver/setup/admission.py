@@ -16,7 +16,7 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.inbox.outcome import InvalidEvent
 from receiver.records import state
-from receiver.records.state import OWNER
+from receiver.records.state import SHARED_OWNER
 from receiver.setup import names
 from receiver.setup.binding import HANDLER_NOTE, identify_database
 
@@ -71,7 +71,7 @@ class Admission:
     async def prepare(self, lane: Lane, subscription: Subscription, binding: Binding | None) -> None:
         """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
         self._binding = binding
-        self._has_state = await state.usable(lane) is None
+        self._has_state = await state.why_unusable(lane) is None
         self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
 
     async def admit_connection(self, transaction: Transaction) -> None:
@@ -119,7 +119,7 @@ class Admission:
         settings, name = self._settings, self._settings.consumer_name
         of_names = names.NOTE_PREFIX + settings.subscription_id
         asked = {
-            "owners": [name, OWNER, *self.earlier_names],
+            "owners": [name, SHARED_OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],
             "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, of_names],
         }
@@ -127,7 +127,7 @@ class Admission:
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
-        if text := notes.get((OWNER, of_names)):
+        if text := notes.get((SHARED_OWNER, of_names)):
             now = msgspec.json.decode(text, type=names.ReceiverNames)
             if now.current != name or not set(now.others) <= set(self.earlier_names):
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")

@@ -21,7 +21,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.records import state
-from receiver.records.access import again, if_migrated
+from receiver.records.access import if_migrated, retry_transient
 from receiver.setup import names
 from receiver.setup.startup import MIGRATE_ADVICE
 
@@ -105,18 +105,18 @@ def find_mismatch(
 async def identify_database(transaction: Transaction, settings: Settings) -> DatabaseIdentity:
     """Read the database's location, its id, and whether its receiver uses a handler."""
     ((location,),) = await transaction.fetch(_LOCATION)
-    if unusable := await state.obstacle(transaction):
+    if unusable := await state.find_obstacle(transaction):
         return DatabaseIdentity(location, unusable=unusable)
     database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
     handler = await state.read(transaction, settings.scope, HANDLER_NOTE) == "true"
     return DatabaseIdentity(
-        location, database_id, handler, embedded=await state.embedded_queue(transaction) is not None
+        location, database_id, handler, embedded=await state.read_embedded_queue(transaction) is not None
     )
 
 
 async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> DatabaseIdentity:
     """Call `identify_database` in a transaction of its own. Raises NotCommitted."""
-    return await lane.read(lambda tx: identify_database(tx, settings), budget_s=state.CALL_S)
+    return await lane.read(lambda tx: identify_database(tx, settings), budget_s=state.CALL_TIMEOUT_S)
 
 
 async def check_binding(
@@ -201,7 +201,9 @@ async def _store_names(
 
 
 async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
-    return await again(lambda: lane.run(work, budget_s=state.CALL_S), tries=4, pause_s=0.1, idempotent=True)
+    return await retry_transient(
+        lambda: lane.run(work, budget_s=state.CALL_TIMEOUT_S), tries=4, pause_s=0.1, idempotent=True
+    )
 
 
 async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.records.access import sql
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.settings import CONNECTIONS_VARIABLE, MIN_CONNECTIONS
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
     """Log a warning if this process can use up its account. Safe to cancel."""
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
-        limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_S))[0][0] or 0)
+        limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_TIMEOUT_S))[0][0] or 0)
     own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
     own += settings.node_connections
     chosen = settings.max_connections

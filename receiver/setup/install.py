@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.records.access import Rows, sql
-from receiver.records.migrate import STEPS, define
-from receiver.records.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
-from receiver.records.state import CALL_S
+from receiver.records.access import RowReader, sql
+from receiver.records.migrate import STEPS, execute_ddl
+from receiver.records.schema import ORBIT_TABLES, SHAPES, ddl, metadata
+from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -42,13 +42,13 @@ async def init(dsn: DSN) -> int:
         await _refuse_existing_tables(lane)
         try:
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
-                await define(lane, statement, budget_s=CALL_S)
+                await execute_ddl(lane, statement, budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
             if error.errno == TABLE_EXISTS:
                 # The table did not exist a moment ago, so another `init` is running.
                 await _refuse_existing_tables(lane)
             raise
-        ((count,),) = await Rows(lane, {}, CALL_S).fetch(_FOREIGN_KEYS, names=list(metadata.tables))
+        ((count,),) = await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_FOREIGN_KEYS, names=list(metadata.tables))
         return int(count)
 
 
@@ -57,9 +57,9 @@ async def _refuse_existing_tables(lane: Lane) -> None:
 
     Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them.
     """
-    present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_TABLE_NAMES)}
+    present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
         refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise refused(f"the table {existing[0]} already exists; run init only once for a database")
-    if present >= PLATFORM_TABLES:
+    if present >= ORBIT_TABLES:
         raise InstallRefused("the database has the platform's tables; the receiver needs a separate database")

@@ -38,8 +38,8 @@ class ReceiverNames(msgspec.Struct, frozen=True):
 
 async def read_recorded_names(lane: Lane | LanePool, queue_id: str) -> dict[str, ReceiverNames]:
     """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
-    notes = await state.with_prefix(
-        lane, {"consumer_name": state.OWNER, "queue_id": queue_id}, NOTE_PREFIX, _MAX_SUBSCRIPTIONS
+    notes = await state.read_with_prefix(
+        lane, {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}, NOTE_PREFIX, _MAX_SUBSCRIPTIONS
     )
     return {note.name.removeprefix(NOTE_PREFIX): msgspec.json.decode(note.value, type=ReceiverNames) for note in notes}
 
@@ -60,7 +60,7 @@ async def read_names(
 
 async def record_names(transaction: Transaction, queue_id: str, subscription_id: str, names: ReceiverNames) -> None:
     """Store the names of a subscription."""
-    scope = {"consumer_name": state.OWNER, "queue_id": queue_id}
+    scope = {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}
     await state.write(transaction, scope, NOTE_PREFIX + subscription_id, msgspec.json.encode(names).decode())
 
 

@@ -19,7 +19,7 @@ from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.records.privileges import breaking_differences
 from receiver.records.schema import SHAPES, receiver_quarantine
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -66,10 +66,10 @@ async def check_at_start(lane: Lane) -> None:
     Log a warning for harmless additions to the tables, and one if the quarantine cannot be used.
     """
     # Only here, because a table that goes missing later may be about to come back from a dump.
-    settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_S)
+    settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
-    if missing := await lane.read(check_quarantine, budget_s=CALL_S):
+    if missing := await lane.read(check_quarantine, budget_s=CALL_TIMEOUT_S):
         _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE_ADVICE)
     if tables.harmless:
         _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
@@ -108,15 +108,15 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
 
 async def check_handler_tables(lane: Lane) -> None:
     """Warn of tables without rollback, and of another time zone. Raises NotCommitted and DatabaseRefused."""
-    if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_S):
+    if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
         _log.warning("time zones differ", reason=zones[0], todo=zones[1])
-    if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
+    if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
 
 
 async def check_essentials(lane: Lane) -> None:
     """Raise DatabaseRefused if events could be lost or stored wrongly, or NotCommitted without an answer."""
-    settings, tables = await lane.read(check_database, budget_s=CALL_S)
+    settings, tables = await lane.read(check_database, budget_s=CALL_TIMEOUT_S)
     if refused := [*settings, *tables.breaking]:
         raise DatabaseRefused(refused)
 

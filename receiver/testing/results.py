@@ -18,15 +18,15 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presen
 from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
-from receiver.app.encrypted import plain_payload
+from receiver.app.encrypted import decrypt_payload
 from receiver.app.exactly_once import CELERY
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
-from receiver.outbox.request import task_in
-from receiver.records.access import Rows, sql
+from receiver.outbox.request import decode_request
+from receiver.records.access import RowReader, sql
 from receiver.records.testing import WRITTEN
 from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
@@ -146,7 +146,7 @@ async def submitted(*, dsn: str | None = None) -> list[Submitted]:
     The only default of `dsn` is Django's test database. Safe to cancel.
     """
     async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
-        return [_submitted_from_row(*row) for row in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
+        return [_submitted_from_row(*row) for row in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
 
 
 def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
@@ -157,8 +157,8 @@ def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
 
 
 def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
-    task = task_in(request, queue_id)
+    task = decode_request(request, queue_id)
     payload = bytes(task.payload)
     if task.payload_version == CELERY:
         return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
-    return Submitted(key, task.handler, msgspec.json.decode(plain_payload(task.handler_version, payload)), task)
+    return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)

@@ -32,10 +32,10 @@ from receiver.flows.checks import JoinChecker
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import STORE_TIMEOUT_S
-from receiver.outbox.request import task_in
-from receiver.outbox.revoked import Revoked
+from receiver.outbox.request import decode_request
+from receiver.outbox.revoked import RevocationReader
 from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
-from receiver.records.access import Rows, sql
+from receiver.records.access import RowReader, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
 from receiver.records.revocations.rows import REVOKED
 from receiver.records.testing import WAITING, WITH_AFTER
@@ -86,7 +86,7 @@ async def run_tasks(
                 values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
                 await lane.run(mark, budget_s=STORE_TIMEOUT_S)
-                if await _is_revoked(app, Revoked(lane, queue_id or QUEUE_ID), task, key):
+                if await _is_revoked(app, RevocationReader(lane, queue_id or QUEUE_ID), task, key):
                     ended: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
                 else:
                     ended = await _run_with_retries(handler, task, key, task_id, raise_errors=raise_errors)
@@ -105,7 +105,7 @@ def _dsn_in_celery(app: App) -> str | None:
     return dsn_from_settings(app.celery)
 
 
-async def _is_revoked(app: App, revoked: Revoked, task: SubmitTask, key: str) -> bool:
+async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key: str) -> bool:
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
     lookup = gate_of(app).lookup_for(key, task.payload_version, payload)
     return lookup is not None and await revoked.find(lookup) is not None
@@ -143,10 +143,10 @@ def run_tasks_sync(
 
 async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
-    for key, queue_id in await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
+    for key, queue_id in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
-    rows = await Rows(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
-    tasks = [(key, queue_id, task_in(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
+    rows = await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
+    tasks = [(key, queue_id, decode_request(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
     tasks.sort(key=lambda one: -one[2].priority)
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.config.logins import load_dsn
-from receiver.outbox.alone import single_connection
+from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.outages import is_outage
 from receiver.records.outbox.inserts import insert_for
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.records.beat.entries import BeatWriter
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 IDLE_TIMEOUT_S: Final = 10
 """MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
@@ -47,7 +47,7 @@ class _OwnWriter:
             cursor.execute(sql, values)
             return list(cursor.fetchall())
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
         for sql, values in before:
             self.execute(sql, values)
         if row is not None:

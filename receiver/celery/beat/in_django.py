@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from receiver.celery.beat.committing import DueRun
     from receiver.records.beat.entries import BeatWriter, EntryRow
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 _SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 
@@ -51,7 +51,7 @@ class _DjangoWriter:
             cursor.execute(sql, values)
             return list(cursor.fetchall())
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
         outbox.insert(row, self._connection, before)
 
 

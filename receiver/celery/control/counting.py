@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import SettingsError
-from receiver.app.queues import version_of
+from receiver.app.queues import version_for_queue
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages.conversion import LARGE_HANDLER, OTHER_QUEUE_HANDLER, PAYLOAD_VERSION
 from receiver.celery.sending.own_connection import get_pool
@@ -55,7 +55,7 @@ def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
     not_relayed = _not_relayed_soon(name, settings.credentials.queue_id)
     due = asyncio.run(_count_in_orbit(settings))
     # A call can name a queue that this worker has never heard of.
-    kinds = {(handler, version_of(name), PAYLOAD_VERSION) for handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER)}
+    kinds = {(handler, version_for_queue(name), PAYLOAD_VERSION) for handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER)}
     for one, queue_name in app.queues_by_capability().items():
         if queue_name == name:
             kinds.add((one.handler, one.handler_version, one.payload_version))

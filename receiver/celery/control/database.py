@@ -24,7 +24,7 @@ from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import database_alias, django_settings, is_django_app_configured
-from receiver.outbox.alone import single_connection
+from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records import control as table
 from receiver.records.outbox.states import NO_QUEUE
@@ -47,7 +47,7 @@ _AMBIGUOUS: Final = f"several queues use this database, so set {QUEUE_VARIABLE} 
 def write_command(exchange: str, message: Message) -> None:
     """Commit a command. Raises NotOffered, and kombu's OperationalError, after which the command may be there."""
     queue_id = configured_queue()
-    row = table.new_row(queue_id, exchange, serialize_message(message))
+    row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS)
@@ -66,7 +66,7 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
     while True:
         with _own_cursor(autocommit=True) as cursor:
             while True:
-                cursor.execute(table.READ.sql(table.unread(queue_id, ticket, seen)))
+                cursor.execute(table.READ.sql(table.read_parameters(queue_id, ticket, seen)))
                 rows = cursor.fetchall()
                 for message_id, _, text in rows:
                     seen.add(message_id)

@@ -14,7 +14,7 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from receiver.records import control as table
-from receiver.records.access import again, if_migrated
+from receiver.records.access import if_migrated, retry_transient
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -101,7 +101,7 @@ class Listener:
             finally:
                 if self._node.wants_shutdown:  # only now, because the end of the drain would cancel the reply
                     self._shut_down()
-        return 0 if len(rows) == table.PAGE else POLL_S
+        return 0 if len(rows) == table.PAGE_SIZE else POLL_S
 
     def _forget_expired(self) -> None:
         oldest = time.monotonic() - 2 * table.LIFETIME_S  # twice, because the database's clock may be set back
@@ -110,7 +110,7 @@ class Listener:
     async def _read(self, transaction: Transaction) -> list[tuple[str, ...]]:
         # An age instead of a time, so that this host's clock need not agree with the database's.
         age_s = time.monotonic() - self._started_at
-        wanted = table.unread(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
+        wanted = table.read_parameters(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
         return await transaction.fetch(table.READ, wanted)
 
     async def _execute(self, text: str) -> Reply | None:
@@ -121,8 +121,8 @@ class Listener:
             return None
 
     async def _send(self, queue_id: str, reply: Reply) -> None:
-        write = partial(_write, table.new_row(queue_id, reply.ticket, reply.text))
-        await again(partial(self._writer.run, write, budget_s=CALL_S), tries=2, pause_s=0)
+        write = partial(_write, table.new_row_parameters(queue_id, reply.ticket, reply.text))
+        await retry_transient(partial(self._writer.run, write, budget_s=CALL_S), tries=2, pause_s=0)
         self._failing = False  # a poll proves too little: a read-only server would cause a warning for each probe
 
 

@@ -9,7 +9,7 @@ from kombu import serialization
 from kombu.utils import json
 from kombu.utils.encoding import ensure_bytes
 
-from receiver.records.control import MESSAGE_BYTES
+from receiver.records.control import MAX_MESSAGE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -32,6 +32,8 @@ def make_reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object])
 def serialize_message(message: Message) -> str:
     """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
     text: str = json.dumps(message)
-    if len(text) > MESSAGE_BYTES:
-        raise ValueError(f"a message of remote control can have {MESSAGE_BYTES} bytes, but this one has {len(text)}")
+    if len(text) > MAX_MESSAGE_BYTES:
+        raise ValueError(
+            f"a message of remote control can have {MAX_MESSAGE_BYTES} bytes, but this one has {len(text)}"
+        )
     return text

@@ -66,9 +66,9 @@ def run_body(
     if (called := find_exactly_once_task(celery, message)) is None:
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
     more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
-    execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.is_quiet(event)
+    execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.can_skip_announcement(event)
     # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
-    is_meant_to_commit_end = exactly_once.versions_in(event) == exactly_once.CELERY_WITH_END
+    is_meant_to_commit_end = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
     try:
         if is_meant_to_commit_end and has_our_backend:
             collector = OutcomeCollector(event.task_id, message["headers"]["id"])

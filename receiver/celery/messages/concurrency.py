@@ -20,7 +20,7 @@ from uuid import UUID
 
 from orbit.runtime.exceptions import class_name
 from orbit.sdk.errors import InvalidRequest
-from receiver.app.extension import Ignored
+from receiver.app.extension import IgnoredSetting
 from receiver.celery.messages import steps
 from receiver.celery.messages.encrypted import schedule_entry_name
 
@@ -76,14 +76,14 @@ def effective_option(task: Any) -> object:
     return None if value is None or _why_ignored(task, value) else value
 
 
-def check_option(task: Any) -> Ignored | None:
+def check_option(task: Any) -> IgnoredSetting | None:
     """Return what is wrong with a task's option, as far as that can be known without a call."""
     if (value := _declared(task)) is None:
         return None
     if ignored := _why_ignored(task, value):
         return ignored
     if isinstance(value, str) and value in _signature_of(task).parameters:
-        return Ignored(
+        return IgnoredSetting(
             f"task {task.name}: its {OPTION} is one key for all calls, and not the parameter {value}",
             f"for a key from that parameter, write {OPTION}=lambda {value}: {value}",
         )
@@ -105,7 +105,7 @@ def _declared(task: Any) -> object:
     return value if is_option and callable(value) else None
 
 
-def _why_ignored(task: Any, value: object) -> Ignored | None:
+def _why_ignored(task: Any, value: object) -> IgnoredSetting | None:
     if getattr(task, "exactly_once", False):
         return _beside_exactly_once(task.name)
     if callable(value) and not _can_be_called(value, task):
@@ -221,7 +221,7 @@ def _for_orbit(name: str, key: object) -> str | None:
         return None
     if not is_valid_key(key):
         reason = f"task {name}: its {OPTION} is ignored, because it is not a string, an int or a UUID"
-        _warn_once(Ignored(reason, "give one of these, or rename the option"))
+        _warn_once(IgnoredSetting(reason, "give one of these, or rename the option"))
         return None
     text = _text_of(key).encode(errors="surrogatepass")
     if _VALID_IN_ORBIT.fullmatch(text):
@@ -237,20 +237,20 @@ def _text_of(key: str | int | UUID) -> str:
     return int.__repr__(key) if isinstance(key, int) else UUID.__str__(key)
 
 
-def _beside_exactly_once(name: str) -> Ignored:
-    return Ignored(
+def _beside_exactly_once(name: str) -> IgnoredSetting:
+    return IgnoredSetting(
         f"task {name}: its {OPTION} is ignored, because it does not hold with exactly_once",
         "use @once instead, or rename the option",
     )
 
 
-def _with_other_parameters(name: str) -> Ignored:
-    return Ignored(
+def _with_other_parameters(name: str) -> IgnoredSetting:
+    return IgnoredSetting(
         f"task {name}: its {OPTION} is ignored, because that function needs other arguments than the task gets",
         "let it take the task's parameters by name, or rename the option",
     )
 
 
 @lru_cache(maxsize=1000)
-def _warn_once(warning: Ignored) -> None:
+def _warn_once(warning: IgnoredSetting) -> None:
     _standard_log.warning("%s; %s", *warning)

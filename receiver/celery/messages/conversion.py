@@ -24,12 +24,12 @@ from orbit.protocol.limits import Limits
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.once import is_wholly_once
-from receiver.app.queues import version_of
+from receiver.app.queues import version_for_queue
 from receiver.celery.messages import concurrency, encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
 from receiver.encryption.cipher import argument_digests
 from receiver.encryption.messages import decrypt_message, find_ciphertext
-from receiver.outbox.keys import DerivedKey, derived_key, key_for
+from receiver.outbox.keys import DerivedKey, derive_key, generate_key
 from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
@@ -146,12 +146,12 @@ def build_submission(celery: Any, message: Message) -> Submission:
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
     has_body = find_exactly_once_task(celery, message) is not None
     if has_body:
-        options |= exactly_once.OPTIONS
+        options |= exactly_once.DEFAULT_OPTIONS
     running = steps.CURRENT_TRACKER.get()
     if running:
         message = message | running.inherited_fields(headers)
     step_key = running.key_of(step_id_of(message), queue) if running else None
-    key = step_key or key_for(name_of(headers["task"]))
+    key = step_key or generate_key(name_of(headers["task"]))
     try:
         if (concurrency_key := concurrency_key_of(celery, message)) is not None:
             options["concurrency_key"] = concurrency_key
@@ -162,7 +162,7 @@ def build_submission(celery: Any, message: Message) -> Submission:
     shared_name = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
-        exactly_once.check_fits(
+        exactly_once.check_payload_fits(
             made.handler, hand_back_versions(message, commits_end=_has_backend(celery)), made.payload
         )
     return _compressed_if_long(made, message) if step_key else made
@@ -237,23 +237,23 @@ def step_id_of(message: Message) -> str:
 
 def build_announcement(message: Message, **end: object) -> Submission:
     """Return the task that tells Celery how the task of a message has ended."""
-    return _announcement(message, end, key_for(ANNOUNCE_HANDLER))
+    return _announcement(message, end, generate_key(ANNOUNCE_HANDLER))
 
 
 def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
     """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
-    return _announcement(parse_stored_message(payload), end, derived_key(f"discard of {event_id}"))
+    return _announcement(parse_stored_message(payload), end, derive_key(f"discard of {event_id}"))
 
 
 def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
     """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
     name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
-    return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
+    return _task(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
 
 
 def backend_version_of(queue: str) -> str:
     """Return the version of `ANNOUNCE_HANDLER` that only those workers of a queue ask for which have our result backend."""
-    version = version_of(queue)
+    version = version_for_queue(queue)
     return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
 
 
@@ -298,7 +298,7 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
         is_secret = message.get(ENCRYPTED) is True
         labels[DIGEST_LABEL] = argument_digests(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
     stored = encrypted.to_stored_form(message)
-    version = version_of(message["queue"]) if shared_name else "v1"
+    version = version_for_queue(message["queue"]) if shared_name else "v1"
     common["version"] = version_with(encrypted.key_id_for(stored), version)
     payload = _payload_of(stored)
     return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})

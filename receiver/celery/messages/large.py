@@ -15,7 +15,7 @@ from msgspec import Raw
 from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.encrypted import version_with
 from orbit.protocol.limits import KIB, Limits
-from receiver.app.queues import version_of
+from receiver.app.queues import version_for_queue
 from receiver.celery.messages import encrypted, envelope, first_sent, steps
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from receiver.celery.messages.conversion import Message
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 MESSAGE_MISSING: Final = "MESSAGE_MISSING"
 """The code of a task whose rows are gone or damaged."""
@@ -81,13 +81,13 @@ def to_reference(task: Submission) -> Submission:
     if (key_id := encrypted.key_id_for(message)) is not None:
         reference[encrypted.KEY_ID_FIELD] = key_id
     is_shared = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
-    version = task.options["version"] if is_shared else version_with(key_id, version_of(message["queue"]))
+    version = task.options["version"] if is_shared else version_with(key_id, version_for_queue(message["queue"]))
     changed: Options = {"labels": labels, "version": version}
     handler = LARGE_ANNOUNCE_HANDLER if task.handler == ANNOUNCE_HANDLER else LARGE_HANDLER
     return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
 
 
-def insert_statements(task: Submission, queue_id: str) -> list[Write]:
+def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
     """Return the statements that store the message of a large task."""
     text = bytes(task.payload)
     common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
@@ -96,7 +96,7 @@ def insert_statements(task: Submission, queue_id: str) -> list[Write]:
     return [(INSERT_PART, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
 
 
-def with_delayed_pruning(writes: list[Write]) -> list[Write]:
+def with_delayed_pruning(writes: list[CompanionWrite]) -> list[CompanionWrite]:
     """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
     return [
         (text, {**values, "ahead_s": UNUSED_PIECES_S} if text is INSERT_PART else values) for text, values in writes

@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from receiver.outbox.keys import DerivedKey, derived_key, is_derived
+from receiver.outbox.keys import DerivedKey, derive_key, is_derived
 
 CHORD_UNLOCK: Final = "celery.chord_unlock"
 """Celery's task that waits for a chord if the backend cannot count. Its second argument is the chord's callback."""
@@ -81,7 +81,7 @@ class StepTracker:
             return None
         self.published[step_id, queue] += 1
         # Stored keys depend on this text, so it may never change.
-        return derived_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
+        return derive_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
 
     def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
         """Return the members that a new message with these headers inherits from the running task."""

@@ -14,7 +14,7 @@ from typing import Any, Final
 from kombu.exceptions import EncodeError
 
 from receiver.django.installed import has_transaction
-from receiver.outbox.outages import is_outage, repeat
+from receiver.outbox.outages import is_outage, retry_during_outage
 
 _SMALL: Final = 64 * 1024
 """A statement whose texts have fewer characters than this is not worth measuring."""
@@ -104,7 +104,7 @@ def _call(backend: Any, name: str, /, *args: object, **kwargs: object) -> object
     if connection.vendor != "mysql" or has_transaction(connection):
         return function()
     call = _METHODS[name](function, connection)
-    return repeat(call.run, call.prepare_repetition)
+    return retry_during_outage(call.run, call.prepare_repetition)
 
 
 def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) -> None:

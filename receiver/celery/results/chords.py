@@ -26,7 +26,7 @@ from receiver.celery.results import unlock
 from receiver.celery.results.members import fail_unreached_steps, requests_for_all_tasks, requests_for_last_tasks
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.transactional import is_transactional
-from receiver.outbox.keys import key_for
+from receiver.outbox.keys import generate_key
 from receiver.records.joins import chords
 from receiver.records.joins.states import FAILED, SUCCEEDED, chord_join_id
 from receiver.records.outbox.progress import IS_DISCARDED
@@ -58,7 +58,7 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     step_id = group_id if running and group_id in running.step_ids else callback_id
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     joins = is_transactional(celery, callback.name, callback.options.get("transactional"))
-    key = (running.key_of(step_id, ANNOUNCE_HANDLER) if running else None) or key_for(ANNOUNCE_HANDLER)
+    key = (running.key_of(step_id, ANNOUNCE_HANDLER) if running else None) or generate_key(ANNOUNCE_HANDLER)
     end = {
         "state": JOINED,
         "chord": chord,

@@ -24,7 +24,7 @@ from receiver.records.results import rows as results
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Submission
     from receiver.celery.sending.collecting import OutboxRows, OutcomeCollector
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
 """The `state` in the `end` of a task that carries a part of another one's end."""
@@ -42,7 +42,7 @@ class Packed(NamedTuple):
     """An end, and the statements that must be committed before it. Each list of them is one transaction."""
 
     end: TaskOutcome
-    before: list[list[Write]]
+    before: list[list[CompanionWrite]]
 
 
 def encoded_size(part: object) -> int:
@@ -99,7 +99,7 @@ def _whole(
 ) -> Packed:
     """Contents and payloads beyond these sizes are written beforehand."""
     end = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
-    before: list[list[Write]] = []
+    before: list[list[CompanionWrite]] = []
     for state in collector.states.values():
         content = state.content
         if len(content) > content_bytes:

@@ -11,8 +11,8 @@ from msgspec import Raw
 from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.app.encrypted import members_for, members_for_failure
-from receiver.app.exactly_once import hands_back
+from receiver.app.encrypted import encrypt_failure_details, encrypt_to_members
+from receiver.app.exactly_once import is_hand_back_value
 from receiver.celery.messages import encrypted, large
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
@@ -51,7 +51,7 @@ def run_and_attach_completion(
         if encrypted.is_encrypted_run() or not collector.is_empty:
             _add_to_failure(stop, collector, headers, context)
         raise
-    if collector.is_empty and (hands_back(context.task_id, value) or not encrypted.is_encrypted_run()):
+    if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     try:  # inside a list, because it will be one level deeper
         text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
@@ -63,7 +63,7 @@ def run_and_attach_completion(
         text = b""
     if text and encrypted.is_encrypted_run():
         end = _written(collector, headers, packing.AVAILABLE_BYTES - max_ciphertext_length(len(text)))
-        return build_result(end, context.task_id, **members_for(text))
+        return build_result(end, context.task_id, **encrypt_to_members(text))
     end = _written(collector, headers, packing.AVAILABLE_BYTES - len(text))
     return build_result(end, context.task_id, **({"value": Raw(text)} if text else {}))
 
@@ -73,7 +73,7 @@ def _add_to_failure(
 ) -> None:
     end = _written(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():
-        stop.details = members_for_failure(stop.details)
+        stop.details = encrypt_failure_details(stop.details)
     has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
     if not context.effect_uncertain:
         stop.details = build_result(end, context.task_id, **stop.details or {})

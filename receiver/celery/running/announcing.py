@@ -22,7 +22,7 @@ from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.flows.outcome import build_result
-from receiver.outbox.request import task_in
+from receiver.outbox.request import decode_request
 from receiver.records.joins.chords import SELECT_STATE_AND_KEY
 from receiver.records.joins.states import JoinState, chord_join_id
 from receiver.records.outbox.progress import REQUEST_OF_KEY
@@ -63,7 +63,7 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
 
 async def _message_of(tx: Transaction, event: Event) -> Message | None:
     for (request,) in await tx.fetch(REQUEST_OF_KEY, {"key": event.key}):
-        sent = task_in(request, event.queue_id)
+        sent = decode_request(request, event.queue_id)
         if sent.payload_version == PAYLOAD_VERSION:
             message: Message = json.loads(bytes(sent.payload))
             return message

@@ -85,7 +85,7 @@ class Handlers:
         """Run the `exactly_once` body of a message that `run` has handed back."""
         enter_task(event.task_id, event.handler, event.labels)
         message = encrypted.mark_if_task_is_encrypted(
-            self._celery, parse_and_decrypt_message(exactly_once.payload_in(event))
+            self._celery, parse_and_decrypt_message(exactly_once.handed_back_payload(event))
         )
         with encrypted.track_run(message):
             task = self._task_of(message)

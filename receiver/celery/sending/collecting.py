@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from receiver.celery.messages.conversion import Submission
     from receiver.flows.outcome import BackendState, MemberReport
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
-OutboxRows: TypeAlias = "tuple[dict[str, Any], list[Write]]"
+OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
 """A task's row for the outbox, and the statements that store its message if that is large."""
 
 

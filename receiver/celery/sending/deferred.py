@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.orm import SessionTransaction
 
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 _DEADLOCK: Final = 1213
 
@@ -44,7 +44,7 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 @dataclass(slots=True)
 class _Entry:
     row: dict[str, Any] | None
-    before: Sequence[Write]
+    before: Sequence[CompanionWrite]
     task: blocks.SentTask | None
     sent_depth: int
     written_depth: int = 0
@@ -90,7 +90,9 @@ _BY_SESSION: Final[WeakKeyDictionary[Session, _Transaction]] = WeakKeyDictionary
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_Transaction]]] = WeakKeyDictionary()
 
 
-def send(joined: Any, row: dict[str, Any] | None, before: Sequence[Write], task: blocks.SentTask | None) -> None:
+def send(
+    joined: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
+) -> None:
     """Write a row and the statements before it, or keep them for the commit. Raises what the session raises."""
     if isinstance(joined, AsyncSession):
         _defer(joined.sync_session, row, before, task)
@@ -112,7 +114,9 @@ def _is_ending(joined: Any) -> bool:
     return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
 
 
-def _defer(session: Session, row: dict[str, Any] | None, before: Sequence[Write], task: blocks.SentTask | None) -> None:
+def _defer(
+    session: Session, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
+) -> None:
     state = _state_of(session)
     if state.ended_by is getcurrent():
         sessions.commit_beside(session, state.connections, [(row, before)])

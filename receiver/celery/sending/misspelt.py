@@ -8,7 +8,7 @@ from logging import getLogger
 from typing import Any, Final
 
 from orbit.protocol.encrypted import ENCRYPTED
-from receiver.app.extension import Ignored
+from receiver.app.extension import IgnoredSetting
 from receiver.celery.messages import concurrency
 from receiver.encryption.keys import ENCRYPT_ALL_SETTING
 from receiver.setup.spelling import similar_option, similar_setting
@@ -19,21 +19,23 @@ _OF_TASK: Final = (*_OF_CALL, "exactly_once")
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
 
 
-def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Ignored]:
+def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[IgnoredSetting]:
     """Check an app's tasks, schedule and settings. `checked` has the names in the environment and Django's settings."""
     for name, task in sorted(celery.tasks.items()):
         attributes = _attributes_of(task)
         yield from _misspelt(f"task {name}", attributes, _OF_TASK)
         if type(attributes.get(ENCRYPTED)) in {str, int}:
-            yield Ignored(f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?")
+            yield IgnoredSetting(
+                f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?"
+            )
         if type(text := attributes.get("exactly_once")) is str and text.lower() in {"false", "0", "no", "off"}:
-            yield Ignored(
+            yield IgnoredSetting(
                 f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
             )
         if warning := concurrency.check_option(task):
             yield warning
         elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
-            yield Ignored(
+            yield IgnoredSetting(
                 f"task {name}: its attribute {concurrency.OPTION} is not used as a key",
                 "give a string, a function in the decorator or a staticmethod, or rename the attribute",
             )
@@ -44,19 +46,23 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     yield from _misspelt("broker_transport_options", of_transport, ("transactional",))
     for name in of_transport:
         if similar_option(str(name), (ENCRYPTED, "encrypt_all")):
-            yield Ignored(f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?")
+            yield IgnoredSetting(
+                f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?"
+            )
     if unread := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (meant := similar_setting(name)) and meant not in checked:
-            yield Ignored(f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings")
+            yield IgnoredSetting(
+                f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings"
+            )
 
 
-def check_prefixed_setting(celery: Any, name: str) -> Ignored | None:
+def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
     """Report a setting of the broker that has the prefix CELERY_, which its old name lacks, but no namespace."""
     prefixed = f"CELERY_{name.upper()}"
     if celery.conf.get(prefixed) and not celery.conf.get(name):
-        return Ignored(
+        return IgnoredSetting(
             f"Celery does not read {prefixed} without namespace='CELERY'",
             f"name it {name.upper()} among old settings such as BROKER_URL, and otherwise {name}",
         )
@@ -70,7 +76,7 @@ def warn_of_call_options(name: str, options: Mapping[str, object]) -> None:
 
 
 @lru_cache(maxsize=1000)
-def _warn_once(ignored: Ignored) -> None:
+def _warn_once(ignored: IgnoredSetting) -> None:
     _standard_log.warning("%s; %s", *ignored)
 
 
@@ -79,12 +85,12 @@ def _attributes_of(task: Any) -> dict[str, object]:
     return {name: value for owner in (*reversed(task.__class__.__mro__), task) for name, value in vars(owner).items()}
 
 
-def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...]) -> Iterator[Ignored]:
+def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...]) -> Iterator[IgnoredSetting]:
     """All our options but the key are True or False, so a method `encrypt` is no near miss."""
     for name, value in given.items():
         meant = _option_like(str(name), options)
         if meant and meant not in given and (isinstance(value, bool) or meant == concurrency.OPTION):
-            yield Ignored(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
+            yield IgnoredSetting(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
 
 
 _option_like: Final = lru_cache(maxsize=1000)(similar_option)

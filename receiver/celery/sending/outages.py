@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from kombu.exceptions import OperationalError
 
-from receiver.outbox.outages import Waiter, is_outage, repeat, waiting
+from receiver.outbox.outages import OutageWaiter, is_outage, retry_during_outage, waiting_out_outages
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
@@ -37,14 +37,14 @@ def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
     def around_try(has_failed: bool) -> AbstractContextManager[None]:
         return time_limits_paused(_TRY_S, after_s=0 if has_failed else _STALLS_AFTER_S)
 
-    return waiting(Waiter(context.cancelled.wait, around_try))
+    return waiting_out_outages(OutageWaiter(context.cancelled.wait, around_try))
 
 
 def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
     """Call a function that writes a task, or reads one. The task keeps its key, so a repetition cannot double it."""
     # Beat never sends a failed message again, so it waits without end. A signal still stops it.
-    with waiting(Waiter(Event().wait)) if is_in_beat() else nullcontext():
-        return repeat(partial(function, *arguments), _can_repeat)
+    with waiting_out_outages(OutageWaiter(Event().wait)) if is_in_beat() else nullcontext():
+        return retry_during_outage(partial(function, *arguments), _can_repeat)
 
 
 def is_in_beat() -> bool:

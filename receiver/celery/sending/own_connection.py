@@ -20,7 +20,7 @@ from receiver.django.installed import database_alias, is_django_app_configured
 
 if TYPE_CHECKING:
     from receiver.outbox.connections import OwnConnections
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 _IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 
@@ -31,12 +31,12 @@ def get_pool() -> OwnConnections:
         from receiver.django.sending import DjangoConnections
 
         return DjangoConnections()
-    from receiver.outbox.alone import DSNConnections
+    from receiver.outbox.dsn_connections import DSNConnections
 
     return DSNConnections(database_variables())
 
 
-def commit(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
     """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
     # In an empty context, because a result function may not write through another connection, and this one is meant.
     with _for_backend() if row is None else nullcontext():

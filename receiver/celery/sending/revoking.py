@@ -27,7 +27,7 @@ NOTICE_VERSION: Final = "revocation"
 """This version of `ANNOUNCE` lets a worker of any queue tell the result backend, once the revocation is committed."""
 NOTICE_IDS_FIELD: Final = "revoked"
 
-_NOTICE: Final[Options] = exactly_once.OPTIONS | {
+_NOTICE: Final[Options] = exactly_once.DEFAULT_OPTIONS | {
     "version": NOTICE_VERSION,
     "payload_version": PAYLOAD_VERSION,
     "priority": 9,

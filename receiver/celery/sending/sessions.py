@@ -15,7 +15,7 @@ from receiver.celery.database import database_variables
 from receiver.config.names import DSN_VARIABLE
 from receiver.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
-from receiver.outbox.statement import excuse_newest, statement_before, statement_of
+from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -23,23 +23,23 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine
     from sqlalchemy.orm import Session
 
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 
-def write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
+def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Execute `before`, and then the INSERT of a row, whose result this returns. Raises what the session raises."""
     try:
-        # `statement_of` changes its row, which is written again if a savepoint takes it back.
+        # `build_insert` changes its row, which is written again if a savepoint takes it back.
         return _write(session, None if row is None else dict(row), before)
     except BaseException:
-        excuse_newest()  # as after a cancellation or a timeout in the pool
+        excuse_newest_statement()  # as after a cancellation or a timeout in the pool
         raise
 
 
 def commit_beside(
     session: Session,
     held: Mapping[Engine | Connection, Connection],
-    writes: Sequence[tuple[dict[str, Any] | None, Sequence[Write]]],
+    writes: Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]],
 ) -> None:
     """Commit tasks for a session whose transaction has ended. Raises SQLAlchemy's errors.
 
@@ -68,15 +68,17 @@ class _Beside:
         return connection.execute(statement, **options)
 
 
-def _write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
+def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     shared = tenants.is_shared()
     # A result function cannot leave the receiver's database.
     database = None if shared is False or CURRENT_CALL.get() is not None else _configured_database(needed=bool(shared))
     for sql, values in before:
-        session.execute(statement_before((tenants.qualified(sql, database) if shared and database else sql, values)))
+        session.execute(
+            build_companion_statement((tenants.qualify_tables(sql, database) if shared and database else sql, values))
+        )
     if row is None:
         return None
-    insert = statement_of(row)
+    insert = build_insert(row)
     if database is None:
         return session.execute(insert)
     if shared:
@@ -85,10 +87,10 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) ->
     try:
         return session.execute(insert.values(handler=checked))
     except IntegrityError as error:
-        if error.orig is None or not tenants.is_refused(error.orig):
+        if error.orig is None or not tenants.is_wrong_database_error(error.orig):
             raise
     result = session.execute(insert)
-    tenants.warn_once(session.execute(statement_before(("SELECT DATABASE()", {}))).scalar(), database)
+    tenants.warn_once(session.execute(build_companion_statement(("SELECT DATABASE()", {}))).scalar(), database)
     return result
 
 
@@ -98,7 +100,7 @@ def _configured_database(*, needed: bool) -> str | None:
         return _database_in(Environment(database_variables()).secret(DSN_VARIABLE))
     except ValueError as error:
         if needed:
-            raise SettingsError(tenants.VARIABLE, f"needs the workers' database: {error}") from None
+            raise SettingsError(tenants.SHARED_OUTBOX_VARIABLE, f"needs the workers' database: {error}") from None
         return None
 
 

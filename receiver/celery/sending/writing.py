@@ -20,9 +20,9 @@ from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import ORIGIN
-from receiver.outbox.request import QUEUE_VARIABLE, by_payload, queue_for, row_of
+from receiver.outbox.request import QUEUE_VARIABLE, build_row, resolve_queue_id, with_payload_comparison
 from receiver.receipts.deferred_tasks import defer_task, is_deferring_tasks
-from receiver.records.outbox.inserts import Write
+from receiver.records.outbox.inserts import CompanionWrite
 
 if TYPE_CHECKING:
     from sqlalchemy import Executable
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
-_KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[Write]]] | None]] = ContextVar(
+_KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
     "receiver_celery_kept", default=None
 )
 _ON_LOOP: Final = (
@@ -58,9 +58,9 @@ def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission
 
 
 @contextmanager
-def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[Write]]]]:
+def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]]]:
     """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
-    kept: list[tuple[dict[str, Any] | None, Sequence[Write]]] = []
+    kept: list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] = []
     token = _KEPT.set(kept)
     try:
         yield kept
@@ -133,21 +133,23 @@ def _commit_at_once(celery: Any, message: Message) -> None:
 
 def configured_queue() -> str:
     """Return the id of Orbit's queue for this sender, or NO_QUEUE if nothing names it."""
-    return queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_django_app_configured() else None)
+    return resolve_queue_id(
+        None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_django_app_configured() else None
+    )
 
 
 def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
     """Return the task's row for the outbox, and the statements that store its message if that is large."""
-    make_row: Callable[..., dict[str, Any]] = row_of
+    make_row: Callable[..., dict[str, Any]] = build_row
     if blocks.current_block() is None and is_django_app_configured():
         from receiver.django.outbox import build_project_row as make_row
     if not (by_reference or large.is_large(task)):
-        return by_payload(make_row(*task), task.key), []
-    row = by_payload(make_row(*large.to_reference(task)), task.key)
+        return with_payload_comparison(make_row(*task), task.key), []
+    row = with_payload_comparison(make_row(*large.to_reference(task)), task.key)
     return row, large.insert_statements(task, row["queue_id"])
 
 
-def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
+def write(task: Submission, *, before: Sequence[CompanionWrite] = ()) -> None:
     """Execute the statements in `before`, and then the task's INSERT.
 
     Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
@@ -158,7 +160,7 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
 
 
 def write_row(
-    row: dict[str, Any] | None, before: Sequence[Write], *, transactional: bool = True, name: str | None = None
+    row: dict[str, Any] | None, before: Sequence[CompanionWrite], *, transactional: bool = True, name: str | None = None
 ) -> None:
     """Like `write`, for a row of `build_rows` or for statements alone. A warning for a lost task has its `name`."""
     if (kept := _KEPT.get()) is not None:
@@ -194,9 +196,9 @@ def build_statements(task: Submission) -> Iterator[Executable]:
     return _statements(*build_rows(task))
 
 
-def _statements(row: dict[str, Any] | None, before: Sequence[Write]) -> Iterator[Executable]:
-    from receiver.outbox.statement import statement_before, statement_of
+def _statements(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Iterator[Executable]:
+    from receiver.outbox.statement import build_companion_statement, build_insert
 
-    yield from map(statement_before, before)
+    yield from map(build_companion_statement, before)
     if row is not None:
-        yield statement_of(row)
+        yield build_insert(row)

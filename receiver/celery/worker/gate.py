@@ -32,8 +32,8 @@ from receiver.celery.messages.conversion import (
 )
 from receiver.celery.sending import revoking
 from receiver.celery.worker.rates import ROUND_TRIP_S, RateLimiter
-from receiver.outbox.activity import note_write
-from receiver.outbox.revoked import Lookup
+from receiver.outbox.poll_timer import note_write
+from receiver.outbox.revoked import RevocationLookup
 from receiver.records.results.rows import stored_id
 from receiver.records.revocations.rows import REVOKED
 
@@ -88,7 +88,7 @@ class CeleryGate(AppGate):
             for call, one in self._running.copy().items()
         ]
 
-    def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> Lookup | None:
+    def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
         """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. See `first_sent`."""
         if not _is_celerys(payload_version):
             return super().lookup_for(key, payload_version, payload)
@@ -96,7 +96,9 @@ class CeleryGate(AppGate):
             return None
         first = first_sent.from_message(payload, key)
         result_id = stored_id(headers.get("id")) if self._has_our_backend else None
-        return Lookup(first.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, first.at, result_id)
+        return RevocationLookup(
+            first.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, first.at, result_id
+        )
 
     @cached_property
     def _has_our_backend(self) -> bool:

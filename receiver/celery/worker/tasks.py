@@ -15,9 +15,9 @@ from orbit.sdk.runner.handlers import register
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import not_imported
 from receiver.app import exactly_once
-from receiver.app.encrypted import for_key
-from receiver.app.queues import version_of
-from receiver.app.signatures import with_result
+from receiver.app.encrypted import handler_for_key
+from receiver.app.queues import version_for_queue
+from receiver.app.signatures import with_decoded_result
 from receiver.celery import backend, failures
 from receiver.celery.apps import RESULT_FUNCTIONS, TRANSPORT
 from receiver.celery.messages.conversion import (
@@ -106,8 +106,8 @@ class TaskRegistrar:
             OTHER_QUEUE_HANDLER: self._handlers.run,
             LARGE_HANDLER: bodies.wrap_task_handler(self._handlers.run),
         }.items():
-            self._add_handler(function, name, version_of(queue), queue)
-        self._add_announcers(self._handlers.announce, version_of(queue), queue)
+            self._add_handler(function, name, version_for_queue(queue), queue)
+        self._add_announcers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
             self._add_announcers(self._handlers.announce, backend_version_of(queue), queue)
 
@@ -122,7 +122,7 @@ class TaskRegistrar:
         """The same function also runs encrypted messages."""
         handler = register(function, name, version, PAYLOAD_VERSION)
         self._app.add_handler(handler, queue)
-        self._app.for_each_key(lambda key_id: self._app.add_handler(for_key(handler, key_id), queue))
+        self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
     def _add(self, task: Any) -> None:
         failures.register_task_code(task)
@@ -145,9 +145,9 @@ class TaskRegistrar:
         if not success:
             self._failures.on(name_of(task.name))(function)
         elif is_exactly_once(task):
-            raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS}")
+            raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         else:
-            self._app.on(name_of(task.name), state="SUCCEEDED")(with_result(function, task.run))
+            self._app.on(name_of(task.name), state="SUCCEEDED")(with_decoded_result(function, task.run))
             self._handlers.keeps_value.add(task.name)
 
     async def _failed(self, task: Any, tx: Transaction, event: Event) -> None:

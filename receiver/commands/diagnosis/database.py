@@ -17,11 +17,11 @@ from receiver.commands.diagnosis.check import Check, State
 from receiver.commands.errors import expected, explain_error
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.repair.prune.requirements import advice_to_grant
 from receiver.restore.fence import NO_FENCE_ADVICE, NO_FENCE_EFFECT
 from receiver.settings import DEFAULT_NAME, describe_weak_tls
@@ -95,7 +95,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
         unfenced = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
         warnings = partial(_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded)
-        for detail, todo in await lane.read(warnings, budget_s=CALL_S) + unfenced:
+        for detail, todo in await lane.read(warnings, budget_s=CALL_TIMEOUT_S) + unfenced:
             yield Check(State.WARNING, "server and tables", detail, todo)
         async for found in _outbox(lane, settings if subscribed else None):
             yield found
@@ -109,7 +109,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
 async def _features(lane: Lane) -> AsyncIterator[Check]:
     """Name the features whose tables cannot be read. That is no warning, because the application may use none."""
     for table, feature in FEATURES.items():
-        if await if_migrated(Rows(lane, {}, CALL_S).fetch(select_nothing(table.name))) is None:
+        if await if_migrated(RowReader(lane, {}, CALL_TIMEOUT_S).fetch(select_nothing(table.name))) is None:
             detail = f"not available, because {table.name} is missing, or the account may not read it"
             todo = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
             yield Check(State.OK, feature, detail, todo)
@@ -118,7 +118,7 @@ async def _features(lane: Lane) -> AsyncIterator[Check]:
 async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
     """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
     try:
-        await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_S)
+        await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         # With privileges on single tables, MySQL does not even tell whether the table exists.
         if error.errno != TABLE_DENIED:
@@ -126,7 +126,7 @@ async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator
         yield _HIDDEN_OUTBOX
     else:
         if settings is not None:
-            reason = await commits.obstacle(lane, settings.allowance)
+            reason = await commits.find_obstacle(lane, settings.allowance)
             yield Check(State.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits")
         async for found in _features(lane):
             yield found
@@ -167,10 +167,10 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
 
 
 async def _handler(lane: Lane) -> AsyncIterator[Check]:
-    if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
+    if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
-        if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_S):
+        if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
             yield Check(State.WARNING, "your function", *zones)
     except DatabaseRefused as error:
         yield Check(State.FAILED, "your function", str(error))

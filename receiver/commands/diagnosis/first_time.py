@@ -15,7 +15,7 @@ from receiver.config.retention import MESSAGES_VARIABLE
 from receiver.django.installed import is_django_app_ready
 from receiver.records.privileges import breaking_differences, insert_nothing
 from receiver.records.schema import receiver_messages
-from receiver.records.state import CALL_S
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.repair.prune.requirements import advice_to_grant
 from receiver.settings import load_dsn
 from receiver.setup import advice
@@ -51,21 +51,21 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
         yield _NO_WORKER
     async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
         # These only warn, because `first_time` refuses no server.
-        problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_S)
+        problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_TIMEOUT_S)
         for problem in problems:
             yield Check(State.WARNING, "server", str(problem), advice.for_problem(problem))
         if not problems:
             yield Check(State.OK, "server")
         yield await _messages_table(lane)
-        if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
+        if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
             yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
 
 
 async def _messages_table(lane: Lane) -> Check:
     name, table = "first_time", receiver_messages.name
     try:
-        await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_S)
-        differences = await lane.read(lambda tx: breaking_differences(tx, receiver_messages), budget_s=CALL_S)
+        await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_TIMEOUT_S)
+        differences = await lane.read(lambda tx: breaking_differences(tx, receiver_messages), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         if error.errno == NO_SUCH_TABLE:
             todo = (

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import QuarantineEntry
-    from receiver.records.queries import StoredEvent, Tables
+    from receiver.records.queries import StoredEvent, TableStats
     from receiver.settings import ConsumeSettings
 
 QUERY_TIMEOUT_S: Final = 2.0
@@ -60,7 +60,7 @@ class DatabaseSnapshot(NamedTuple):
     `refused` are events of the quarantine that wait for a person, or None if there is no quarantine.
     """
 
-    tables: Tables
+    tables: TableStats
     events: list[StoredEvent] | None
     oldest: datetime | None
     day: DayCounts | None
@@ -141,8 +141,8 @@ class PageData:
         signs = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
         try:
             if tables.searchable:
-                events = await self.queries.older(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
-                oldest, _ = await self.queries.times()
+                events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
+                oldest, _ = await self.queries.time_range()
                 return DatabaseSnapshot(tables, events, oldest, None, refused, signs)
         except TooLarge:
             pass  # more rows than MySQL has estimated
@@ -163,7 +163,7 @@ class PageData:
         while missing and clock() < stop:
             asked, missing = missing[:batch], missing[batch:]
             try:
-                counts = await self.queries.stored([(begin, begin + PERIOD) for begin in asked])
+                counts = await self.queries.count_stored([(begin, begin + PERIOD) for begin in asked])
             except (DatabaseError, TooLarge):
                 break
             self._counted |= dict(zip(asked, counts, strict=True))

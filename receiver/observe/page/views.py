@@ -48,8 +48,8 @@ from receiver.observe.page.data import (
     result_or_reason,
 )
 from receiver.observe.problems import RECENTLY_STORED_S, find_problems
-from receiver.records.body import body_of
-from receiver.records.event_sql import INDEX
+from receiver.records.body import classify_body
+from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.queries import TooLarge
 
 if TYPE_CHECKING:
@@ -194,7 +194,7 @@ class ReceiverPages:
             ],
             refused=refused,
             events=None if known is None or known.events is None else [_event_row(one) for one in known.events],
-            index=INDEX,
+            index=CREATE_TIME_INDEX,
             ids={
                 "Receiver": facts.settings.consumer_name,
                 "Queue": facts.settings.credentials.queue_id,
@@ -205,7 +205,7 @@ class ReceiverPages:
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
         at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
-        found = await self._facts.queries.older(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
+        found = await self._facts.queries.events_before(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
         rows = [_event_row(one) for one in found[:PAGE_SIZE]]
         return self._content("events.html", events=rows, more=len(found) > PAGE_SIZE, before=moment(at))
 
@@ -232,7 +232,9 @@ class ReceiverPages:
             view, event = await queries.view(wanted), await queries.event(wanted)
             refused = await self._facts.quarantine.search(as_id, key)
             last = [] if view is None else await queries.events([view.last_event_id])
-            unsent = await add_flow_progress(self._facts.flows, await self._facts.outbox.keyed(key), members=True)
+            unsent = await add_flow_progress(
+                self._facts.flows, await self._facts.outbox.find_by_keys(key), members=True
+            )
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
             flow = None if view or event or keyed or unsent else await self._facts.flows.find(key)
         about = summarize_event(last[0]) if last else EventSummary()
@@ -257,7 +259,7 @@ class ReceiverPages:
             runs=runs,
             arguments=as_id or option("--key", key),
             event=None if event is None else _event_row(event),
-            body=None if event is None else body_of(event.event, event.sha256),
+            body=None if event is None else classify_body(event.event, event.sha256),
             text="text" in request.query,
             refused=refused,
             failed=failed,

@@ -21,10 +21,10 @@ from receiver.explanations import explain_error
 from receiver.flows.reading import Flow, FlowReader
 from receiver.observe.stalls.internal import search_pages
 from receiver.observe.stalls.live import LiveTaskScan, TooManyTasks, read_messages
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.joins import lookups
 from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
-from receiver.records.outbox.rows import CALL_S, MOST, NAMED, Outbox
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, Outbox
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import is_searchable
@@ -77,7 +77,7 @@ class StallCheck:
         self._subscription_id = subscription_id
         self._most = limit
         self._queue_id = client.credentials.queue_id
-        self._rows = Rows(lanes, {"queue_id": self._queue_id}, CALL_S)
+        self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
         self._flows = FlowReader(lanes, self._queue_id)
         self._outbox = Outbox(lanes, self._queue_id)
         self._unchecked: str | None = None
@@ -117,7 +117,7 @@ class StallCheck:
     async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[StalledFlow]:
         if not waiting:
             return []
-        names = await self._outbox.names() or [""]
+        names = await self._outbox.receiver_names() or [""]
         members: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
@@ -159,20 +159,20 @@ class StallCheck:
         return await self._explained(flows) if flows else []
 
     async def _unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
-        current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MOST]]))
-        return await self._flows.describe_first([Flow(join) for join in suspects if join in current], NAMED)
+        current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MAX_ROWS]]))
+        return await self._flows.describe_first([Flow(join) for join in suspects if join in current], MAX_NAMED)
 
     async def _explained(self, chords: Sequence[Flow]) -> list[StalledFlow]:
-        ignored = await self._ignored_members([flow.join for flow in chords[:NAMED]])
+        ignored = await self._ignored_members([flow.join for flow in chords[:MAX_NAMED]])
         stalled = []
-        for flow in chords[:NAMED]:
+        for flow in chords[:MAX_NAMED]:
             join, member = flow.join, ignored.get(flow.join.id)
             # Celery writes the size just before it sends the last member.
             is_certain = join.size is not None and (
                 member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )
             stalled.append(StalledFlow(flow, member, may_be_sending=not is_certain))
-        return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[NAMED:])]
+        return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[MAX_NAMED:])]
 
     async def _ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
         """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""

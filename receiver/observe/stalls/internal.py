@@ -18,11 +18,11 @@ from orbit.protocol.http.search import FOUND_MAX, SearchTasks
 from orbit.protocol.http.tasks import OVER, TaskState
 from orbit.sdk import HTTPError
 from orbit.sdk.dashboard import search_tasks
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.joins import lookups
 from receiver.records.joins.states import Join, JoinState, chord_join_id
 from receiver.records.outbox import blocked
-from receiver.records.outbox.rows import CALL_S, MOST, NAMED
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -60,11 +60,13 @@ async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str)
     )
     repeated = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
-    for run in sorted(repeated, key=lambda run: -run.task.attempt_count)[:NAMED]:
+    for run in sorted(repeated, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
             failing.append(FailingInternalTask(run, cause))
-    ended = await list_internal_tasks(client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=NAMED)
+    ended = await list_internal_tasks(
+        client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=MAX_NAMED
+    )
     return [*failing, *(FailingInternalTask(run, run.task.cause or "unknown") for run in ended)]
 
 
@@ -74,8 +76,8 @@ async def find_cancelled_chords(
     """Return the chords that nobody has retried or dismissed. Raises OrbitError and NotCommitted. Safe to cancel."""
     found = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in found if run.task.key}
-    rows = Rows(lanes, {}, CALL_S)
-    chords = [row for row in await blocked.announced(rows, list(runs)) if row.is_chord]
+    rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
+    chords = [row for row in await blocked.read_announcements(rows, list(runs)) if row.is_chord]
     ids, large = [chord_join_id(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
     return [
         CancelledChord(join, runs[join.key])
@@ -85,7 +87,7 @@ async def find_cancelled_chords(
 
 
 async def list_internal_tasks(
-    client: OrbitClient, subscription_id: str, states: list[TaskState], *, most: int = MOST
+    client: OrbitClient, subscription_id: str, states: list[TaskState], *, most: int = MAX_ROWS
 ) -> list[FoundTask]:
     """Return the newest in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
     search = SearchTasks(

@@ -22,7 +22,7 @@ from receiver.encryption.messages import decrypt_message
 from receiver.observe.find import EventSummary
 from receiver.records.access import LONG_AGO
 from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
-from receiver.records.outbox.pruning import sizes
+from receiver.records.outbox.pruning import read_request_sizes
 from receiver.records.results.rows import stored_id
 from receiver.repair.prune.chords import MessageText, decode_for_search, read_message
 from receiver.repair.prune.removal import split_into_batches
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 
     from orbit.sdk import OrbitClient
-    from receiver.records.access import Rows
+    from receiver.records.access import RowReader
 
 _PAGE_SIZE: Final = 100
 
@@ -43,7 +43,7 @@ class TooManyTasks(Exception):
 class LiveTaskScan:
     """One search among at most `most` tasks. `rows` has the queue's id as its scope."""
 
-    def __init__(self, client: OrbitClient, subscription_id: str, rows: Rows, most: int) -> None:
+    def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, most: int) -> None:
         self._client = client
         self._subscription_id = subscription_id
         self._rows = rows
@@ -114,10 +114,10 @@ class LiveTaskScan:
             yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE_SIZE]))
 
 
-async def read_messages(rows: Rows, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
+async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
     """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
     missing = set(keys)
-    for batch in split_into_batches((await sizes(rows, keys)).items()):
+    for batch in split_into_batches((await read_request_sizes(rows, keys)).items()):
         for key, _, request in await rows.fetch(REQUESTS, keys=batch):
             missing.discard(key)
             if (message := await read_message(rows, request, _decode_message)) is not None:

@@ -13,7 +13,7 @@ from orbit.protocol.celery import ID_LABEL
 from receiver.observe.flow_problems import describe_completed_members, shell_arguments
 from receiver.observe.tasks.causes import explain_cause
 from receiver.records.joins.states import CHORD_PREFIX
-from receiver.records.outbox.rows import NAMED
+from receiver.records.outbox.rows import MAX_NAMED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,9 +27,9 @@ _MANUAL_SECTION: Final = "Stalled flows"
 
 def stall_problems(stalls: StallReport) -> Iterator[Problem]:
     """Yield a problem or a warning for each stalled flow, and a warning if some were not checked."""
-    for stalled in stalls.stalled[:NAMED]:
+    for stalled in stalls.stalled[:MAX_NAMED]:
         yield _stalled_chord_problem(stalled) if stalled.flow.chord else _stalled_task_problem(stalled)
-    if more := len(stalls.stalled[NAMED:]):
+    if more := len(stalls.stalled[MAX_NAMED:]):
         yield Problem(
             source="outbox",
             title=f"No live task leads to at least {more:,} further {'flow' if more == 1 else 'flows'}",

@@ -22,7 +22,7 @@ from receiver.observe.tasks.state import Location, is_replaced, strip_outcome_pr
 from receiver.observe.tasks.timeline import TimelineEntry, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.outbox.states import RowState
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import WRITER_OF_STATE
@@ -113,7 +113,7 @@ async def _find_by_celery_id(reader: TaskReader, text: str) -> Task | None:
 async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
     if not _is_key(text):
         return None
-    if rows := [one for one in await reader.outbox.keyed([text]) if one.entry.state != RowState.SUBMITTED]:
+    if rows := [one for one in await reader.outbox.find_by_keys([text]) if one.entry.state != RowState.SUBMITTED]:
         return (await reader.of_unsent(rows[:1]))[0]
     if runs := await _list_runs_with_key(reader, text):
         return await _read_task(reader, runs[-1].task_id)
@@ -136,7 +136,7 @@ async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
 async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
-    rows = await Rows(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
+    rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
     found = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
     return found and await _follow_to_last_run(reader, found)
 
@@ -215,8 +215,8 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
     source = facts.run.task if facts.run else facts.unsent.entry if facts.unsent else facts.stored or facts.refusal
     if source is None or not (key := source.key):
         return 0
-    rows = Rows(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
-    lineages = await histories.lineages_of(rows, [key]) if is_derived(key) else {}
+    rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
+    lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
     found = await rows.fetch_if_migrated(
         histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
     )
@@ -231,7 +231,7 @@ async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSumma
     """Orbit only gets a task when a worker runs, so the outbox knows better, as long as it has the row."""
     if not runs:
         return task.facts.unsent and task.facts.unsent.entry.created_at.replace(tzinfo=UTC)
-    rows = await reader.outbox.keyed([runs[0].key] if runs[0].key else [])
+    rows = await reader.outbox.find_by_keys([runs[0].key] if runs[0].key else [])
     return min(
         [parse_time(runs[0].created_at, "created_at"), *(one.entry.created_at.replace(tzinfo=UTC) for one in rows)]
     )

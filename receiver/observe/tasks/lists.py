@@ -27,15 +27,15 @@ from receiver.observe.flow_problems import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, DisplayState, Location, is_replaced
 from receiver.records.outbox.states import RowState, valid_time
-from receiver.records.quarantine import MOST as QUARANTINED_MOST
-from receiver.records.quarantine import State as Keeping
+from receiver.records.quarantine import MAX_EVENTS as QUARANTINED_MOST
+from receiver.records.quarantine import QuarantineState as Keeping
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from orbit.protocol.http.search import FoundTask
     from receiver.observe.tasks.reader import Task, TaskReader
-    from receiver.records.outbox.unsent import Unsent
+    from receiver.records.outbox.unsent import UnsentTask
 
 SEARCH_TIMEOUT_S: Final = 1.0
 _SMALL_BATCH_SIZE: Final = 10
@@ -298,7 +298,7 @@ async def _read_next_to_send(reader: TaskReader, queue_id: str, _at: str, most: 
     return await _outbox_batch(reader, await reader.outbox.next_to_send(queue_id, most), most)
 
 
-async def _outbox_batch(reader: TaskReader, rows: list[Unsent], most: int) -> _Batch:
+async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], most: int) -> _Batch:
     own = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
     tasks = await reader.of_unsent(own)
     found = [(_format_cursor(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
@@ -307,7 +307,7 @@ async def _outbox_batch(reader: TaskReader, rows: list[Unsent], most: int) -> _B
 
 async def _read_held(reader: TaskReader, at: str, most: int) -> _Batch:
     keys = sorted(key for key in await reader.flows.held_keys() if key > at)
-    rows = sorted(await reader.outbox.keyed(keys[:most]), key=lambda one: one.entry.key)
+    rows = sorted(await reader.outbox.find_by_keys(keys[:most]), key=lambda one: one.entry.key)
     found = [(row.entry.key, task) for row, task in zip(rows, await reader.of_unsent(rows), strict=True)]
     return _Batch(found, keys[most - 1] if len(keys) > most else None)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.celery import ANNOUNCEMENTS, PAYLOAD_VERSION
 from orbit.protocol.celery_names import CARRIERS
 from orbit.protocol.encrypted import key_id_in, plain_version
-from receiver.app.queues import name_in_version, version_of
+from receiver.app.queues import queue_name_in_version, version_for_queue
 from receiver.observe.task_counts import UNKNOWN_QUEUE
 
 if TYPE_CHECKING:
@@ -43,12 +43,17 @@ class QueueDirectory:
     def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
         plain = kind._replace(handler_version=plain_version(kind.handler_version))  # no worker may have had its key
-        return self._names.get(kind) or self._names.get(plain) or name_in_version(kind.handler_version) or UNKNOWN_QUEUE
+        return (
+            self._names.get(kind)
+            or self._names.get(plain)
+            or queue_name_in_version(kind.handler_version)
+            or UNKNOWN_QUEUE
+        )
 
     def kinds_in(self, name: str) -> list[TaskKind]:
         """Return the kinds of the user's tasks in a queue."""
         if name not in self.names and name not in {"", UNKNOWN_QUEUE}:  # only a sender has named it
-            return [TaskKind(carrier, version_of(name), PAYLOAD_VERSION) for carrier in CARRIERS]
+            return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [kind for kind, own in self._names.items() if own == name and kind.handler not in ANNOUNCEMENTS]
 
     def workers_of(self, name: str) -> list[WorkerRecord]:

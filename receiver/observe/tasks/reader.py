@@ -22,7 +22,7 @@ from receiver.observe.tasks.queues import QueueDirectory, TaskKind
 from receiver.observe.tasks.state import TaskFacts, TaskStatus, decide_status
 from receiver.quarantine.rows import Quarantine
 from receiver.records import view_sql
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.outbox.states import RowState
 from receiver.records.outbox.unsent import UnsentTasks
 from receiver.records.queries import Queries
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, FoundTasks
     from orbit.sdk import OrbitClient
     from receiver.quarantine.rows import QuarantineEntry
-    from receiver.records.outbox.unsent import Unsent
+    from receiver.records.outbox.unsent import UnsentTask
     from receiver.settings import ConsumeSettings
 
 QUERY_TIMEOUT_S: Final = 3.0
@@ -123,12 +123,12 @@ class TaskReader:
         self.flows = FlowReader(lanes, queue_id, budget_s=QUERY_TIMEOUT_S)
         self.quarantine = Quarantine(lanes, **settings.scope)
         self.inbox = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
-        self._rows = Rows(lanes, settings.scope, QUERY_TIMEOUT_S)
+        self._rows = RowReader(lanes, settings.scope, QUERY_TIMEOUT_S)
 
     @classmethod
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
-        now = await Rows(lanes, {}, QUERY_TIMEOUT_S).now()
+        now = await RowReader(lanes, {}, QUERY_TIMEOUT_S).now()
         if (workers := await none_if_unsupported(client.list_workers())) is None:
             raise OrbitTooOld
         page = await client.list_queues()
@@ -148,7 +148,7 @@ class TaskReader:
         ids, keys, deliveries = (
             [one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REF_PREFIXES
         )
-        rows = await self.outbox.keyed(keys)
+        rows = await self.outbox.find_by_keys(keys)
         sent = [one.entry.task_id for one in rows if one.entry.state == RowState.SUBMITTED and one.entry.task_id]
         return [
             *await self.of_runs(await self.runs(list(dict.fromkeys([*ids, *sent])))),
@@ -181,7 +181,7 @@ class TaskReader:
             tasks.append(self._task(what, facts))
         return tasks
 
-    async def of_unsent(self, rows: Sequence[Unsent]) -> list[Task]:
+    async def of_unsent(self, rows: Sequence[UnsentTask]) -> list[Task]:
         """Return the tasks of rows in the outbox, in the same order."""
         blocked = [one.entry.key for one in rows if one.entry.state == RowState.BLOCKED]
         flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
@@ -263,7 +263,7 @@ def _submission_from_run(run: FoundTask) -> _Submission:
     return _Submission(f"{RUN_PREFIX}{task.task_id}", task.key or "", kind, task.labels, run.call or None)
 
 
-def _submission_from_outbox(row: Unsent) -> _Submission:
+def _submission_from_outbox(row: UnsentTask) -> _Submission:
     kind = TaskKind(row.entry.handler, row.handler_version, row.payload_version)
     return _Submission(f"{KEY_PREFIX}{row.entry.key}", row.entry.key, kind, row.labels, row.call)
 

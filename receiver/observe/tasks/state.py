@@ -30,7 +30,7 @@ from receiver.observe.task_counts import NOT_STARTED_CAUSES
 from receiver.observe.tasks.causes import explain_cause
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.states import RowState
-from receiver.records.quarantine import State as Keeping
+from receiver.records.quarantine import QuarantineState as Keeping
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from receiver.flows.reading import Flow
     from receiver.observe.find import EventSummary
     from receiver.quarantine.rows import QuarantineEntry
-    from receiver.records.outbox.unsent import Unsent
+    from receiver.records.outbox.unsent import UnsentTask
 
 
 class DisplayState(StrEnum):
@@ -98,7 +98,7 @@ class TaskFacts:
     """
 
     run: FoundTask | None = None
-    unsent: Unsent | None = None
+    unsent: UnsentTask | None = None
     refusal: QuarantineEntry | None = None
     stored: EventSummary | None = None
     flow: Flow | None = None
@@ -287,7 +287,7 @@ def _not_started_status(
     return TaskStatus(state, place, due_at, detail, "", (Action.CANCEL,), effect)
 
 
-def _outbox_status(unsent: Unsent, facts: TaskFacts) -> TaskStatus:
+def _outbox_status(unsent: UnsentTask, facts: TaskFacts) -> TaskStatus:
     entry, at = unsent.entry, unsent.entry.created_at.replace(tzinfo=UTC)
     if entry.state == RowState.REFUSED:
         detail = f"It could not be sent: {entry.reason}"

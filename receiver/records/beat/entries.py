@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 MAX_ENTRIES: Final = 1000
 
@@ -58,7 +58,7 @@ class BeatWriter(Protocol):
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """Execute a statement with parameters such as `%(name)s`, and return its rows."""
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[Write]) -> None:
+    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
         """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
 
 

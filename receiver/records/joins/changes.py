@@ -7,7 +7,7 @@ from typing import Final
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Written
 from orbit.mysql.transaction import BoundStatement, Transaction
-from receiver.records.access import named, sql
+from receiver.records.access import pyformat_sql, sql
 from receiver.records.joins import chords
 from receiver.records.joins.states import COLUMNS, Join, JoinState
 
@@ -30,7 +30,7 @@ BEGIN_AFTER: Final = sql(
     " size = $size, succeeded = 0, failed = 0, missing = 0, state = 'waiting', changed_at = UTC_TIMESTAMP(6),"
     " blocked_at = NULL WHERE join_id = $id"
 )
-BEGIN_CHORDS: Final = RepeatedRow(named(chords.BEGIN))
+BEGIN_CHORDS: Final = RepeatedRow(pyformat_sql(chords.BEGIN))
 NOTE_RELEASE: Final = sql(
     "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
 )

@@ -13,7 +13,7 @@ from receiver.records.joins.states import chord_join_id
 from receiver.records.outbox.states import NEVER_S, RowState
 
 if TYPE_CHECKING:
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 
 _OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
@@ -52,17 +52,17 @@ def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
-def begin(chord: str, row: dict[str, Any]) -> Write:
+def begin(chord: str, row: dict[str, Any]) -> CompanionWrite:
     """Return the statement that goes with the INSERT of a chord's blocked row."""
     key, queue_id = str(row["operation_key"]), row["queue_id"]
     return BEGIN, {"join_id": chord_join_id(chord), "key": key, "queue_id": queue_id, "size": None}
 
 
-def set_size(chord: str, size: int) -> Write:
+def set_size(chord: str, size: int) -> CompanionWrite:
     """Return the statement for the number of members. Celery knows it before it sends the last, which so decides."""
     return _SET_SIZE, {"join_id": chord_join_id(chord), "size": size}
 
 
-def add_member(chord: str, member_id: str, run: int) -> Write:
+def add_member(chord: str, member_id: str, run: int) -> CompanionWrite:
     """Return the statement for `add_to_chord`. It leaves the join's row alone, which results would have to wait for."""
     return _ADD, {"join_id": chord_join_id(chord), "member_id": member_id, "run": run}

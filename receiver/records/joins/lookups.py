@@ -3,7 +3,7 @@
 
 from typing import Final, NamedTuple
 
-from receiver.records.access import Rows, sql
+from receiver.records.access import RowReader, sql
 from receiver.records.joins.states import (
     AFTER_PREFIX,
     CHORD_PREFIX,
@@ -14,7 +14,7 @@ from receiver.records.joins.states import (
     Join,
     JoinState,
 )
-from receiver.records.outbox.blocked import IS_CANCELLED, SEARCHED
+from receiver.records.outbox.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
 from receiver.records.outbox.states import RowState
 
 MEMBERS_NAMED: Final = 5
@@ -37,7 +37,7 @@ TABLES_EXIST: Final = sql(
 
 BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
 BY_KEY: Final = sql(
-    f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {SEARCHED}) AS j"
+    f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
 COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT $most) AS found")
@@ -122,7 +122,7 @@ class ListedJoin(NamedTuple):
     is_cancelled: bool
 
 
-async def fetch_newest(rows: Rows, state: JoinState, most: int) -> list[ListedJoin]:
+async def fetch_newest(rows: RowReader, state: JoinState, most: int) -> list[ListedJoin]:
     """Return the newest joins in a state, or none without the tables. Raises NotCommitted. Safe to cancel."""
     found = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
     return [
@@ -130,12 +130,14 @@ async def fetch_newest(rows: Rows, state: JoinState, most: int) -> list[ListedJo
     ]
 
 
-async def fetch_by_ids(rows: Rows, ids: list[str]) -> list[Join]:
+async def fetch_by_ids(rows: RowReader, ids: list[str]) -> list[Join]:
     """Return those of these joins that exist. Raises NotCommitted. Safe to cancel."""
     return [Join._make(row) for row in await rows.fetch(BY_ID, ids=ids)]
 
 
-async def fetch_by_ids_or_keys(rows: Rows, ids: list[str], large_keys: list[str], *states: JoinState) -> list[Join]:
+async def fetch_by_ids_or_keys(
+    rows: RowReader, ids: list[str], large_keys: list[str], *states: JoinState
+) -> list[Join]:
     """Like `read`, but also search the newest joins in these states for those with `large_keys`.
 
     The row of a chord with a large callback only refers to its message, and so does not name its join.

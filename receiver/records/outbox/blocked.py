@@ -4,7 +4,7 @@
 from typing import Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS
-from receiver.records.access import Rows, sql
+from receiver.records.access import RowReader, sql
 from receiver.records.joins.states import AFTER_PREFIX, JoinState, after_join_id, chord_join_id
 from receiver.records.outbox.states import (
     AFTER_KEYS,
@@ -17,9 +17,9 @@ from receiver.records.outbox.states import (
 )
 from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
 
-ROWS: Final = 50
+MAX_ROWS_PER_ROUND: Final = 50
 """A round of checks takes at most so many rows of each kind."""
-SEARCHED: Final = 10_000
+MAX_CHORDS_SEARCHED: Final = 10_000
 """What has no index is only searched among so many of the newest chords."""
 
 _NEW_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
@@ -34,16 +34,16 @@ _CANCELLATIONS: Final = 1000
 _NEW_AT_ONCE: Final = 5
 """The keys of one row can take more than 1 MB."""
 
-# The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `Due`.
+# The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `DueRow`.
 
 LOCK_DUE: Final = sql(
     f"SELECT operation_key, queue_id, {_NEW_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
-    f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {ROWS} FOR UPDATE SKIP LOCKED"
+    f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {MAX_ROWS_PER_ROUND} FOR UPDATE SKIP LOCKED"
 )
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
-    f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {ROWS})"
+    f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {MAX_ROWS_PER_ROUND})"
     f" UNION (SELECT o.operation_key, o.queue_id, {_NEW_BYTES} FROM"
     " (SELECT kind, target, queue_id, revoked_at FROM receiver_revocations FORCE INDEX (by_time)"
     f" WHERE revoked_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND)"
@@ -90,15 +90,15 @@ NAMES: Final = sql(
     + ", ".join(_IN_PAYLOAD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
     + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
-"""The columns of `Names`."""
+"""The columns of `BlockedNames`."""
 BY_CALLBACK: Final = sql(
     f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_IN_QUEUE}"
-    f" ORDER BY due_at DESC LIMIT {SEARCHED}) AS newest"
+    f" ORDER BY due_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
 """No check of a chord is ever due, so the chords are the last of the blocked rows."""
-NEW_KEYS: Final = sql(
+READ_AFTER_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     " WHERE operation_key = $key AND queue_id = $queue_id"
 )
@@ -106,13 +106,13 @@ TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
-NEW_KEYS_PAGE: Final = sql(
+AFTER_KEYS_PAGE: Final = sql(
     f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_IN_QUEUE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
     f" ORDER BY due_at, operation_key LIMIT {_NEW_AT_ONCE}"
 )
-ANNOUNCED: Final = sql(
+READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "
     + ", ".join(_IN_PAYLOAD.format(path) for path in ("end.state", "end.code", "end.chord"))
     + " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
@@ -132,7 +132,7 @@ LIVE_KEYS: Final = sql(
 """A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
 
 
-class Announced(NamedTuple):
+class AnnouncementRow(NamedTuple):
     """A row of ANNOUNCED, in any state. It has the error code of the task that it is about, or is a chord's task."""
 
     key: str
@@ -146,7 +146,7 @@ class Announced(NamedTuple):
         return self.state == "JOINED"
 
 
-class Due(NamedTuple):
+class DueRow(NamedTuple):
     """A blocked row. It has `new_bytes` of keys until its join is made."""
 
     key: str
@@ -159,7 +159,7 @@ class Due(NamedTuple):
         return after_join_id(self.key, self.queue_id)
 
 
-class Names(NamedTuple):
+class BlockedNames(NamedTuple):
     """What a blocked row says about itself."""
 
     key: str
@@ -177,6 +177,6 @@ class Names(NamedTuple):
         )
 
 
-async def announced(rows: Rows, keys: list[str]) -> list[Announced]:
+async def read_announcements(rows: RowReader, keys: list[str]) -> list[AnnouncementRow]:
     """Return what the rows with these keys announce. Raises NotCommitted. Safe to cancel."""
-    return [Announced._make(row) for row in await rows.fetch_if_migrated(ANNOUNCED, keys=keys)]
+    return [AnnouncementRow._make(row) for row in await rows.fetch_if_migrated(READ_ANNOUNCEMENTS, keys=keys)]

@@ -2,10 +2,10 @@
 
 A claim skips locked rows, and remembers no position: a row that commits late is as due as any other. If a claim or its
 outcome is lost, the rows become due again, and Orbit recognises their keys. A leading relay needs no claim for
-the few rows that its poll has read; see `receiver.outbox.marks`.
+the few rows that its poll has read; see `receiver.outbox.unclaimed`.
 
 A new due time or state moves the row in the index `by_state`, so it must wait if the application has locked that gap.
-A claim `InPlace` changes no indexed column, and so never waits for a gap.
+A claim `InPlaceClaim` changes no indexed column, and so never waits for a gap.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.records.access import sql
-from receiver.records.outbox import changed
+from receiver.records.outbox import changed_payloads
 from receiver.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
 from receiver.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
 from receiver.records.state import QUEUE_OF_EACH_RECEIVER
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
-FEW: Final = 16
+POLL_LIMIT: Final = 16
 """A poll reads at most so many rows of a queue. If there are as many, a claim takes a larger batch."""
 _POLLED_BYTES: Final = 16 * 1024
 """A larger request is only read by a claim."""
 
-HELD: Final = (
+LOCKED_REASON: Final = (
     "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
     " transaction, and use READ COMMITTED"
 )
@@ -59,7 +59,7 @@ _CLAIMED: Final = (
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
     " CAST(due_at AS BINARY), CAST(handler AS BINARY)"
 )
-"""The columns of `Claimed`."""
+"""The columns of `DueTask`."""
 _NO_ROW: Final = ", ".join(["NULL"] * 9)
 
 _POLL: Final = (
@@ -68,12 +68,12 @@ _POLL: Final = (
 ) + "".join(
     f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
-    f" ORDER BY due_at, operation_key LIMIT {FEW})"
+    f" ORDER BY due_at, operation_key LIMIT {POLL_LIMIT})"
     for number, queue in enumerate(("$own", "''"))
 )
 
 POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
-"""One row with what `Due` knows of the whole table, and the first due rows, each with the number of its queue."""
+"""One row with what `PollResult` knows of the whole table, and the first due rows, each with the number of its queue."""
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
 _RECEIVERS: Final = f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
@@ -92,7 +92,7 @@ LOCK_THESE: Final = sql(
 )
 
 
-class Claimed(NamedTuple):
+class DueTask(NamedTuple):
     """A row that is to be submitted.
 
     `old_since` is its `created_at` if it is older than a day, the least `retention_days`, and otherwise None.
@@ -121,7 +121,7 @@ class SendResult(NamedTuple):
     other_payload: bool = False
 
 
-class InPlace(NamedTuple):
+class InPlaceClaim(NamedTuple):
     """The options of a claim that leaves `due_at` unchanged, and so waits for no gap lock of the application.
 
     The rows stay due, so the claim pages through them: it takes the rows after the position (`at`, `key`). Without
@@ -133,14 +133,14 @@ class InPlace(NamedTuple):
     key: str = ""
 
 
-class Due(NamedTuple):
+class PollResult(NamedTuple):
     """The first due rows of a relay's queue and of NO_QUEUE, first those of the one that has waited longer.
 
     `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of one is due. `leader` is
     the session that has the relays' lock. Only for that one, `executed` has the GTIDs that the poll has seen.
     """
 
-    queues: dict[str, list[Claimed]]
+    queues: dict[str, list[DueTask]]
     needs_check: bool
     has_blocked: bool
     leader: int | None
@@ -157,7 +157,7 @@ class Due(NamedTuple):
     def is_whole(self) -> bool:
         """Whether these are all due rows, and have their requests."""
         queues = self.queues.values()
-        return all(len(rows) < FEW and all(len(row.request) == row.size for row in rows) for rows in queues)
+        return all(len(rows) < POLL_LIMIT and all(len(row.request) == row.size for row in rows) for rows in queues)
 
 
 async def poll(
@@ -168,7 +168,7 @@ async def poll(
     sent: Sequence[str] = (),
     leads: bool = False,
     with_receivers: bool = False,
-) -> Due:
+) -> PollResult:
     """Return what is due for the relay of a queue, except what it has `sent`. Only one that `leads` gets requests."""
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     found = await transaction.fetch(
@@ -176,18 +176,18 @@ async def poll(
         {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _POLLED_BYTES if leads else 0},
     )
     ((executed, receivers, leader, needs_check, has_blocked),) = (row[1:6] for row in found if row[0] is None)
-    queues: dict[str, list[Claimed]] = {}
+    queues: dict[str, list[DueTask]] = {}
     for number, row in sorted(((row[0], _claimed(row[6:])) for row in found if row[0] is not None), key=_place):
         queues.setdefault((queue_id, NO_QUEUE)[number], []).append(row)
-    return Due(queues, bool(needs_check), bool(has_blocked), leader, executed, json.loads(receivers or "[]"))
+    return PollResult(queues, bool(needs_check), bool(has_blocked), leader, executed, json.loads(receivers or "[]"))
 
 
-def _place(numbered: tuple[int, Claimed]) -> tuple[bytes, str]:
+def _place(numbered: tuple[int, DueTask]) -> tuple[bytes, str]:
     return numbered[1].due_at, numbered[1].key
 
 
-def _claimed(columns: Sequence[Any]) -> Claimed:
-    row = Claimed._make(columns)
+def _claimed(columns: Sequence[Any]) -> DueTask:
+    row = DueTask._make(columns)
     return row._replace(old_since=row.old_since and valid_time(row.old_since))
 
 
@@ -201,19 +201,19 @@ async def claim(
     queue_id: str,
     most: int,
     *,
-    own: str,
-    choose: bool,
-    place: InPlace | None = None,
+    relay_queue_id: str,
+    record_queue: bool,
+    place: InPlaceClaim | None = None,
     sent: Sequence[str] = (),
-) -> list[Claimed]:
+) -> list[DueTask]:
     """Claim the rows that have been due longest, as many as fit into one request, except those that are `sent`.
 
-    `own` is the relay's queue. With `choose`, rows that name no queue record `own` before they are sent, so that no
+    `relay_queue_id` is the relay's queue. With `record_queue`, rows that name no queue record `relay_queue_id` before they are sent, so that no
     relay sends them to another queue later.
     """
-    rows: list[Claimed] = []
+    rows: list[DueTask] = []
     size = 0
-    wanted = {"queue_id": queue_id, "own": own, "most": most, **(place or InPlace())._asdict()}
+    wanted = {"queue_id": queue_id, "own": relay_queue_id, "most": most, **(place or InPlaceClaim())._asdict()}
     wanted |= {"sent": _or_null(sent), "bytes": _SMALL_BYTES}
     for row in map(_claimed, await transaction.fetch(LOCK_DUE, wanted)):
         if (size := size + row.size) > BATCH_BYTES and rows:
@@ -223,20 +223,29 @@ async def claim(
         texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
     if rows:
-        these = {"queue_id": queue_id, "keys": [row.key for row in rows], "chosen": own if choose else None}
+        these = {
+            "queue_id": queue_id,
+            "keys": [row.key for row in rows],
+            "chosen": relay_queue_id if record_queue else None,
+        }
         if place:
-            await transaction.execute(CLAIM_IN_PLACE, {**these, "reason": HELD})
+            await transaction.execute(CLAIM_IN_PLACE, {**these, "reason": LOCKED_REASON})
         else:
             await transaction.execute(CLAIM, these)
     return rows
 
 
-async def settle(
-    transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, own: str, choose: bool = False
-) -> list[Claimed]:
+async def record_outcomes(
+    transaction: Transaction,
+    queue_id: str,
+    outcomes: Mapping[DueTask, SendResult],
+    *,
+    relay_queue_id: str,
+    record_queue: bool = False,
+) -> list[DueTask]:
     """Record the outcomes. Return the rows that were passed over because somebody has locked them.
 
-    `own` is the relay's queue. With `choose`, the rows record it, as their claim would have.
+    `relay_queue_id` is the relay's queue. With `record_queue`, the rows record it, as their claim would have.
     """
     tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
@@ -251,13 +260,15 @@ async def settle(
             submitted[key] = outcome.task_id
         elif state == RowState.WAITING:
             failed[outcome].append(key)
-    these = {"queue_id": queue_id, "chosen": own if choose else None}
+    these = {"queue_id": queue_id, "chosen": relay_queue_id if record_queue else None}
     for failure, keys in failed.items():
         values = {**these, "keys": keys, "state": failure.state.value, "reason": failure.reason}
         await transaction.execute(MARK_FAILED, values)
     if submitted:
         await transaction.execute(MARK_SUBMITTED, {**these, "keys": [*submitted], "task_ids": [*submitted.values()]})
-    await changed.note(transaction, own, [row.key for row, one in outcomes.items() if one.other_payload])
+    await changed_payloads.add_keys(
+        transaction, relay_queue_id, [row.key for row, one in outcomes.items() if one.other_payload]
+    )
     if not (passed_over := {key for key, _ in tried} - {key for key, _, _ in locked}):
         return []
     # A failover can lose a row together with its task. If the key is written again, this outcome is not that row's.

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from receiver.records.outbox.states import RowState
 
-Write: TypeAlias = tuple[str, Mapping[str, Any]]
+CompanionWrite: TypeAlias = tuple[str, Mapping[str, Any]]
 """A statement that runs before a task's INSERT, in the same transaction: SQL with `%(name)s`, and its parameters.
 
 It must be idempotent, because it is repeated after a lost connection.

@@ -23,7 +23,7 @@ IS_DISCARDED: Final = (
 REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
 
 
-def query(*, with_request: bool = False) -> str:
+def progress_query(*, with_request: bool = False) -> str:
     """Return the query for the rows of `Progress`. It reads each table by its primary key."""
     return (
         f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
@@ -35,7 +35,7 @@ def query(*, with_request: bool = False) -> str:
     )
 
 
-def parameters(name: str, handler: str, key: str) -> dict[str, str]:
+def progress_parameters(name: str, handler: str, key: str) -> dict[str, str]:
     """Return the parameters of the query, for the receiver `name`."""
     # No key is empty or has other characters, and the connection might refuse those.
     return {"name": name, "handler": handler, "key": key if key.isascii() else ""}
@@ -60,12 +60,12 @@ class Progress(NamedTuple):
         return None if self.event_text is None else replace(Event.parse(self.event_text.encode()), result=self.result)
 
     @property
-    def set_aside(self) -> bool:
+    def is_set_aside(self) -> bool:
         """Whether the task is not submitted unless a person decides so."""
         return self.state == RowState.DISCARDED or (self.state == RowState.REFUSED and not is_unchecked(self.reason))
 
 
-def furthest(rows: Iterable[Sequence[Any]]) -> Progress | None:
+def furthest_progress(rows: Iterable[Sequence[Any]]) -> Progress | None:
     """Return the row of the query that has come furthest."""
     found = map(Progress._make, rows)
-    return max(found, key=lambda one: (one.task_id is not None, not one.set_aside), default=None)
+    return max(found, key=lambda one: (one.task_id is not None, not one.is_set_aside), default=None)

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.access import Rows
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.access import RowReader
+    from receiver.records.outbox.rows import OutboxEntry
 
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -75,7 +75,7 @@ class Submitted(NamedTuple):
     busy: set[str]
 
 
-async def sizes(rows: Rows, keys: Collection[str]) -> Counter[str]:
+async def read_request_sizes(rows: RowReader, keys: Collection[str]) -> Counter[str]:
     """Return the bytes of the requests with these keys. Raises NotCommitted. Safe to cancel."""
     found: Counter[str] = Counter()
     for key, size in await rows.fetch(SIZES, keys=list(keys)):
@@ -103,7 +103,7 @@ async def delete(tx: Transaction, locked: Sequence[Row]) -> int:
     return await execute_each(tx, transitions.DELETE, locked)
 
 
-async def remove_entries(entries: Sequence[Entry], tx: Transaction) -> int:
+async def remove_entries(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
     """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
     wanted = {Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
     locked = map(Row._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))

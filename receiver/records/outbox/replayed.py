@@ -9,8 +9,8 @@ from typing import Final
 
 _SOURCE: Final = "made by the replay of task "
 UNCHECKED: Final = "it is not compared with Orbit yet"
-UNKNOWN: Final = "Orbit does not know its key, but the same work may have run under another"
-NOT_ASKED: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
+UNKNOWN_TO_ORBIT: Final = "Orbit does not know its key, but the same work may have run under another"
+NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
 
 
 def unchecked_reason(task_id: str) -> str:

@@ -8,9 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.records.access import Rows, if_migrated, sql
+from receiver.records.access import RowReader, if_migrated, sql
 from receiver.records.event_sql import SELECT_SCOPES
-from receiver.records.outbox import changed
+from receiver.records.outbox import changed_payloads
 from receiver.records.outbox.order import lateness
 from receiver.records.outbox.replayed import is_held, is_unchecked
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState, valid_time
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Parameter, Statement
 
-CALL_S: Final = 10.0
-MOST: Final = 1000
+CALL_TIMEOUT_S: Final = 10.0
+MAX_ROWS: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
-NAMED: Final = 20
+MAX_NAMED: Final = 20
 """A problem names at most this many tasks."""
 
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
@@ -41,12 +41,12 @@ _SELECT_SAMPLE: Final = (
     f" FROM receiver_outbox {_OF_STATE}"
 )
 
-GROUPS: Final = sql(
-    f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
+STATES_AND_QUEUES: Final = sql(
+    f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MAX_ROWS}"
 )
 SAMPLE: Final = sql(
     "SELECT created_at, due_at, reason FROM"
-    f" (({_SELECT_SAMPLE} ORDER BY due_at LIMIT {MOST}) UNION"
+    f" (({_SELECT_SAMPLE} ORDER BY due_at LIMIT {MAX_ROWS}) UNION"
     + "".join(
         f" ({_SELECT_SAMPLE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1) UNION"
         for days in range(1, 10)
@@ -61,14 +61,14 @@ these days. A row that has failed goes to the end of the order, so the last row 
 PAGE: Final = sql(
     f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_OF_STATE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
-    f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
+    f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MAX_ROWS}"
 )
 BEFORE_LATEST: Final = sql(f"SELECT due_at FROM receiver_outbox {_OF_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
-KEYED: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
+KEYED: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MAX_ROWS}")
 NAMES: Final = sql(
     "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
     " CAST(IF(JSON_VALID(request), request->>'$.labels.task', NULL) AS BINARY)"
-    f" FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}"
+    f" FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MAX_ROWS}"
 )
 """Celery and `django.tasks` have handlers that serve many tasks. The label `task` then says which it is."""
 ANY_FOR_OTHER_QUEUE: Final = sql(
@@ -89,7 +89,7 @@ UNANSWERED_KEYS: Final = sql(
 """One value costs the driver far less than a row for each key. The keys come in the order of the index."""
 
 
-class Entry(NamedTuple):
+class OutboxEntry(NamedTuple):
     """A row without its request."""
 
     key: str
@@ -108,24 +108,24 @@ class Entry(NamedTuple):
         return self.chosen_queue_id or self.queue_id
 
 
-def entry_of(columns: Sequence[Any]) -> Entry:
+def parse_entry(columns: Sequence[Any]) -> OutboxEntry:
     """Return the entry with the values of `ENTRY_COLUMNS`."""
     key, state, handler, created_at, *rest = _decoded(columns)
-    return Entry(key, state, handler, valid_time(created_at), *rest)
+    return OutboxEntry(key, state, handler, valid_time(created_at), *rest)
 
 
 def _decoded(columns: Sequence[Any]) -> list[Any]:
     return [value.decode(errors="replace") if isinstance(value, bytes) else value for value in columns]
 
 
-class Listed(NamedTuple):
+class TaskList(NamedTuple):
     """The keys of some tasks, and a description of the first few."""
 
     keys: tuple[str, ...] = ()
     named: tuple[str, ...] = ()
 
 
-class Summary(NamedTuple):
+class OutboxSummary(NamedTuple):
     """The numbers of waiting and refused rows of the outbox.
 
     `behind_s` is the greatest `lateness` of a waiting row, and `reason` why one of them was not submitted.
@@ -140,9 +140,9 @@ class Summary(NamedTuple):
     behind_s: float = 0.0
     reason: str | None = None
     unserved: tuple[str, ...] = ()
-    held: Listed = Listed()
+    held: TaskList = TaskList()
     unchecked: int = 0
-    changed: Listed = Listed()
+    changed: TaskList = TaskList()
 
 
 class Outbox:
@@ -153,13 +153,13 @@ class Outbox:
     The methods raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
     """
 
-    def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_S) -> None:
+    def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_TIMEOUT_S) -> None:
         self._lane = lane
         self._queue_id = queue_id
         self._budget_s = budget_s
-        self._rows = Rows(lane, {}, budget_s)
+        self._rows = RowReader(lane, {}, budget_s)
 
-    async def readable(self) -> bool:
+    async def is_readable(self) -> bool:
         """Return whether the table exists and the account may read it."""
         return await if_migrated(self._rows.fetch(KEYED, keys=[""])) is not None
 
@@ -171,17 +171,17 @@ class Outbox:
         """Return the other queues that have a receiver in this database."""
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
 
-    async def receivers(self) -> list[str]:
+    async def receiver_queues(self) -> list[str]:
         """Return the queue of each name under which a receiver has started on this database."""
         return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
 
-    async def summary(self) -> Summary | None:
+    async def summary(self) -> OutboxSummary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""
         groups, other_arguments = await self._groups(), await self.changed_keys()
         if not groups and not other_arguments:
             return None
-        refused: list[Entry] = []
-        found, served = Summary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
+        refused: list[OutboxEntry] = []
+        found, served = OutboxSummary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
         for state, queue_id in groups:
             if state == RowState.REFUSED:
                 refused += await self._page(state, queue_id)
@@ -189,16 +189,16 @@ class Outbox:
                 continue
             if sample := await self._fetch(SAMPLE, state=state, queue_id=queue_id):
                 found = found._replace(
-                    waiting=found.waiting + min(len(sample), MOST),
+                    waiting=found.waiting + min(len(sample), MAX_ROWS),
                     behind_s=max(found.behind_s, await self._behind_s(queue_id, sample)),
                     reason=found.reason or next((reason for _, _, reason in sample if reason), None),
                     unserved=found.unserved + (() if queue_id in served else (queue_id,)),
                 )
         return found._replace(
             refused=len(refused),
-            held=await self.listed([one.key for one in refused if is_held(one.reason)]),
+            held=await self.describe_tasks([one.key for one in refused if is_held(one.reason)]),
             unchecked=sum(is_unchecked(one.reason) for one in refused),
-            changed=await self.listed(other_arguments),
+            changed=await self.describe_tasks(other_arguments),
         )
 
     async def _behind_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
@@ -212,25 +212,27 @@ class Outbox:
     async def dismiss_changed(self) -> list[str]:
         """Stop reporting the tasks that had other arguments in a replay. Return their keys."""
         if keys := await self.changed_keys():
-            await self._lane.run(partial(changed.forget, queue_id=self._queue_id, keys=keys), budget_s=CALL_S)
+            await self._lane.run(
+                partial(changed_payloads.remove_keys, queue_id=self._queue_id, keys=keys), budget_s=CALL_TIMEOUT_S
+            )
         return keys
 
     async def changed_keys(self) -> list[str]:
         """Return the keys of this queue's tasks that had other arguments in a replay, and are not dismissed."""
-        reading = self._lane.read(partial(changed.read, queue_id=self._queue_id), budget_s=self._budget_s)
+        reading = self._lane.read(partial(changed_payloads.read_keys, queue_id=self._queue_id), budget_s=self._budget_s)
         return await if_migrated(reading) or []
 
-    async def listed(self, keys: Sequence[str]) -> Listed:
+    async def describe_tasks(self, keys: Sequence[str]) -> TaskList:
         """Return these keys with a description of the first few tasks."""
-        rows = await if_migrated(self._fetch(NAMES, keys=list(keys[:NAMED]))) or ()
+        rows = await if_migrated(self._fetch(NAMES, keys=list(keys[:MAX_NAMED]))) or ()
         names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
-        return Listed(tuple(keys), tuple(names.get(key, key) for key in keys[:NAMED]))
+        return TaskList(tuple(keys), tuple(names.get(key, key) for key in keys[:MAX_NAMED]))
 
-    async def keyed(self, *keys: str) -> list[Entry]:
+    async def find_by_keys(self, *keys: str) -> list[OutboxEntry]:
         """Return the rows with these keys."""
-        return [entry_of(row) for row in await self._rows.fetch_if_migrated(KEYED, keys=list(keys))]
+        return [parse_entry(row) for row in await self._rows.fetch_if_migrated(KEYED, keys=list(keys))]
 
-    async def own(self, entries: Sequence[Entry]) -> list[Entry]:
+    async def without_other_queues(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
         """Leave out the rows about which the receiver of another queue must decide."""
         others = await self.other_queues() if entries else set()
         return [one for one in entries if one.queue not in others]
@@ -241,7 +243,7 @@ class Outbox:
         since: datetime | None = None,
         before: datetime | None = None,
         queues: Collection[str] | None = None,
-    ) -> AsyncIterator[list[Entry]]:
+    ) -> AsyncIterator[list[OutboxEntry]]:
         """Return the rows in these states, queue by queue, in the order of `due_at`.
 
         `since` and `before` limit `due_at`, and `queues` the column `queue_id`.
@@ -252,47 +254,47 @@ class Outbox:
             after = None if since is None else (since, "")
             while state in states and (page := await self._page(state, queue_id, after, before)):
                 yield page
-                if len(page) < MOST:
+                if len(page) < MAX_ROWS:
                     break
                 after = page[-1].due_at, page[-1].key
 
     async def _page(
         self, state: str, queue_id: str, after: tuple[datetime, str] | None = None, before: datetime | None = None
-    ) -> list[Entry]:
+    ) -> list[OutboxEntry]:
         at, key = after or (None, "")
         place: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
-        return [entry_of(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)]
+        return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)]
 
-    async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
+    async def retry(self, entries: Sequence[OutboxEntry], *, to_this_queue: bool = False) -> int:
         """Make rows due. Return their number."""
         return await self._change(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
 
-    async def discard(self, entries: Sequence[Entry]) -> int:
+    async def discard(self, entries: Sequence[OutboxEntry]) -> int:
         """Give up rows that are not submitted. Return their number."""
         return await self._change(DISCARD, entries)
 
     async def resubmit(self) -> int:
         """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number."""
         count = 0
-        async for entries in self.unanswered():
+        async for entries in self.pages_without_result():
             count += await self._change(RESUBMIT, entries)
         return count
 
-    async def unanswered(
+    async def pages_without_result(
         self, since: datetime | None = None, *, before: datetime | None = None
-    ) -> AsyncIterator[list[Entry]]:
+    ) -> AsyncIterator[list[OutboxEntry]]:
         """Return pages of this queue's rows that were submitted by now or `before`, and have no stored result."""
         async for _, entries in self._submitted(before or await self.now(), since):  # the relay goes on meanwhile
             yield entries
 
-    async def some_unanswered(self, since: datetime | None, most: int) -> list[Entry]:
+    async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
         """Return about `most` of the rows of `unanswered`, at equal distances. `since` is from `start_of_latest`."""
-        given: dict[str, Any] = {"names": await self.names() or [""], "since": since or datetime.min}  # noqa: DTZ901
+        given: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         found = []
         for of_queue in (self._queue_id, NO_QUEUE):
             ((text,),) = await self._fetch(UNANSWERED_KEYS, queue_id=self._queue_id, of_queue=of_queue, **given)
             keys = [key for key in (text or "").split() if key.isascii()]
-            entries = await self.keyed(*keys[:: -(1 + len(keys) // most)])
+            entries = await self.find_by_keys(*keys[:: -(1 + len(keys) // most)])
             found += [one for one in entries if one.queue_id == of_queue and one.state == RowState.SUBMITTED]
         return found
 
@@ -309,21 +311,21 @@ class Outbox:
         found = await self._rows.fetch_if_migrated(BEFORE_LATEST, state=state, queue_id=queue_id, count=skipped)
         return valid_time(found[0][0]) if found else None
 
-    async def done(self, before: datetime) -> AsyncIterator[list[Entry]]:
+    async def prunable_pages(self, before: datetime) -> AsyncIterator[list[OutboxEntry]]:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""
         async for answered, _ in self._submitted(before):
             yield answered
         async for page in self.pages(RowState.DISCARDED, before=before):
-            yield await self.own(page)
+            yield await self.without_other_queues(page)
 
     async def _submitted(
         self, before: datetime, since: datetime | None = None
-    ) -> AsyncIterator[tuple[list[Entry], list[Entry]]]:
+    ) -> AsyncIterator[tuple[list[OutboxEntry], list[OutboxEntry]]]:
         """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without.
 
         A result counts under any receiver name.
         """
-        names = await self.names()
+        names = await self.receiver_names()
         async for page in self.pages(RowState.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             mine = [one for one in page if one.queue == self._queue_id]
             ids = [one.task_id for one in mine]
@@ -332,20 +334,20 @@ class Outbox:
             }
             yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
 
-    async def names(self) -> list[str]:
+    async def receiver_names(self) -> list[str]:
         """Return the names under which receivers have stored this queue's results."""
         return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 
     async def _groups(self) -> list[list[str]]:
-        return await if_migrated(self._fetch(GROUPS)) or []
+        return await if_migrated(self._fetch(STATES_AND_QUEUES)) or []
 
     async def _fetch(self, statement: Statement, **given: Parameter) -> list[list[Any]]:
         return [_decoded(row) for row in await self._rows.fetch(statement, **given)]
 
-    async def _change(self, statement: Statement, entries: Sequence[Entry], **more: Parameter) -> int:
+    async def _change(self, statement: Statement, entries: Sequence[OutboxEntry], **more: Parameter) -> int:
         count = 0
         for queue_id in {one.queue_id for one in entries}:
             values = {"queue_id": queue_id, "keys": [one.key for one in entries if one.queue_id == queue_id], **more}
             work = partial(Transaction.execute, statement=statement, parameters=values)
-            count += (await self._lane.run(work, budget_s=CALL_S)).rowcount
+            count += (await self._lane.run(work, budget_s=CALL_TIMEOUT_S)).rowcount
         return count

@@ -9,7 +9,7 @@ change.
 
 from typing import Final
 
-LABEL: Final = "resubmitted_key"
+RESUBMITTED_KEY_LABEL: Final = "resubmitted_key"
 
 RESUBMITTED: Final = "its result was resubmitted as an ordinary task, which has not ended yet"
 UNFOLLOWED: Final = "its result was resubmitted as an ordinary task, whose labels had no room for this key"

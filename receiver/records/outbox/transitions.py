@@ -8,7 +8,7 @@ The package's docstring has the table of transitions, and names who makes each.
 from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
-from receiver.records.access import named, sql
+from receiver.records.access import pyformat_sql, sql
 from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LEASE_S, REQUEST_TEXT, RowState
 
 WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
@@ -86,7 +86,7 @@ DISCARD_SUPERSEDED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
 )
-FOLLOW_TEXT: Final = (
+POINT_TO_TASK_TEXT: Final = (
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET task_id = %(task_id)s, reason = %(reason)s,"
     f" due_at = IF(state = '{RowState.WAITING}', UTC_TIMESTAMP(6), due_at), state = '{RowState.SUBMITTED}',"
     " chosen_queue_id = IF(queue_id = '', %(queue_id)s, chosen_queue_id)"
@@ -95,7 +95,7 @@ FOLLOW_TEXT: Final = (
     f" AND state IN ('{RowState.WAITING}', '{RowState.SUBMITTED}')"
     " AND (%(is_final)s OR task_id IS NULL OR LEFT(task_id, 12) <= LEFT(%(task_id)s, 12))"
 )
-FOLLOW: Final = named(FOLLOW_TEXT)
+POINT_TO_TASK: Final = pyformat_sql(POINT_TO_TASK_TEXT)
 """Let a key's row name a task. Only a success `is_final`. Anything else leaves a newer task in its place, because a
 replay has any order; an id begins with its time."""
 
@@ -123,7 +123,9 @@ NOTE_RESULT_DISCARDED: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason WHERE operation_key = $key"
     f" AND queue_id IN ($queue_id, '') AND state = '{RowState.SUBMITTED}' AND task_id = $task_id"
 )
-CUT_KEYS: Final = sql(f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}")
+REMOVE_AFTER_KEYS: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}"
+)
 POSTPONE_CHECK: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = ADDDATE(UTC_TIMESTAMP(6),"
     f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"

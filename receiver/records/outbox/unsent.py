@@ -11,8 +11,8 @@ import msgspec
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
-from receiver.records.access import Rows, sql
-from receiver.records.outbox.rows import ENTRY_COLUMNS, Entry, entry_of
+from receiver.records.access import RowReader, sql
+from receiver.records.outbox.rows import ENTRY_COLUMNS, OutboxEntry, parse_entry
 from receiver.records.outbox.states import NO_QUEUE, REQUEST_TEXT, RowState
 
 if TYPE_CHECKING:
@@ -73,10 +73,10 @@ class _Request(msgspec.Struct):
     not_before: str = ""
 
 
-class Unsent(NamedTuple):
+class UnsentTask(NamedTuple):
     """A row of the outbox. `due_at` is when its task may start."""
 
-    entry: Entry
+    entry: OutboxEntry
     handler_version: str
     payload_version: str
     labels: dict[str, str]
@@ -93,24 +93,26 @@ class UnsentTasks:
     """Reads the rows of one queue. The methods raise NotCommitted, and are safe to cancel."""
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str, budget_s: float) -> None:
-        self._rows = Rows(lanes, {"queue_id": queue_id}, budget_s)
+        self._rows = RowReader(lanes, {"queue_id": queue_id}, budget_s)
         self.queue_ids = (queue_id, NO_QUEUE)
         """The values that the column `queue_id` has in this queue's rows."""
 
-    async def page(self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int) -> list[Unsent]:
+    async def page(
+        self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int
+    ) -> list[UnsentTask]:
         """Return the rows that follow a `due_at` and a key, backwards. Roughly, the newest are first."""
         at, key = after or (None, "")
         return await self._read(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
 
-    async def next_to_send(self, of_queue: str, most: int) -> list[Unsent]:
+    async def next_to_send(self, of_queue: str, most: int) -> list[UnsentTask]:
         """Return the first rows in the line of those that wait."""
         return await self._read(NEXT, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
-    async def keyed(self, keys: Sequence[str]) -> list[Unsent]:
+    async def find_by_keys(self, keys: Sequence[str]) -> list[UnsentTask]:
         """Return the rows with these keys, in any state."""
         return await self._read(KEYED, keys=list(keys))
 
-    async def with_celery_id(self, celery_id: str) -> Unsent | None:
+    async def with_celery_id(self, celery_id: str) -> UnsentTask | None:
         """Return a row that waits, or was refused or given up, and whose task has this id."""
         member = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
@@ -118,17 +120,17 @@ class UnsentTasks:
                 keys = await self._rows.fetch_if_migrated(
                     WITH_TEXT, state=state.value, of_queue=of_queue, member=member
                 )
-                for one in await self.keyed([key for (key,) in keys]):
+                for one in await self.find_by_keys([key for (key,) in keys]):
                     if one.labels.get(ID_LABEL) == celery_id and not one.is_machinery:
                         return one
         return None
 
-    async def _read(self, statement: Statement, **given: Parameter) -> list[Unsent]:
+    async def _read(self, statement: Statement, **given: Parameter) -> list[UnsentTask]:
         return [_unsent(*row) for row in await self._rows.fetch_if_migrated(statement, **given)]
 
 
-def _unsent(text: bytes | None, *columns: Any) -> Unsent:
-    entry = entry_of(columns)
+def _unsent(text: bytes | None, *columns: Any) -> UnsentTask:
+    entry = parse_entry(columns)
     created_at = entry.created_at.replace(tzinfo=UTC)
     try:
         request = msgspec.json.decode(text or b"", type=_Request)
@@ -138,4 +140,4 @@ def _unsent(text: bytes | None, *columns: Any) -> Unsent:
         request, due_at = _Request(), created_at
     is_celery = request.payload_version == PAYLOAD_VERSION
     call = call_in(bytes(request.payload).decode(errors="replace")) if is_celery else None
-    return Unsent(entry, request.handler_version, request.payload_version, request.labels, call, due_at)
+    return UnsentTask(entry, request.handler_version, request.payload_version, request.labels, call, due_at)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 AWAITED: Final = "awaited"
 """The value of the column `part`."""
@@ -25,7 +25,7 @@ AWAITED_AMONG: Final = (
 )
 
 
-def write_awaited(result_ids: Collection[str]) -> Write:
+def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
     """Return the INSERT for these stored ids. It locks them in their order, so that two readers cannot deadlock."""
     values = {f"id_{number}": result_id for number, result_id in enumerate(sorted(result_ids))}
     rows = ", ".join(f"(%({name})s, '{AWAITED}', '', '', {_EXPIRY}, {_EXPIRY})" for name in values)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.records.outbox.inserts import Write
+    from receiver.records.outbox.inserts import CompanionWrite
 
 TASK_PART: Final = ""
 GROUP_PART: Final = "group"
@@ -102,7 +102,7 @@ def chord_copy_part(chord: str) -> str:
     return CHORD_COPY_PREFIX + _digest(chord)
 
 
-def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:
+def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[CompanionWrite]]:
     """Return a short content that refers to pieces, and the statements that write these.
 
     Their names are partly random. Otherwise, an old state that expires could take along those of an end on its way.
@@ -132,24 +132,24 @@ def _digest(content: str) -> str:
     return hashlib.sha256(content.encode()).hexdigest()[:32]
 
 
-def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[Write]:
+def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[CompanionWrite]:
     """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
     content, pieces = _fitting(result_id, content)
     values = {"id": result_id, "part": TASK_PART, "state": state, "content": content, "expires_s": expires_s}
     return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]
 
 
-def write_group(result_id: str, content: str, expires_s: int) -> list[Write]:
+def write_group(result_id: str, content: str, expires_s: int) -> list[CompanionWrite]:
     """Return the statements that save a group."""
     content, pieces = _fitting(result_id, content)
     values = {"id": result_id, "part": GROUP_PART, "state": "", "content": content, "expires_s": expires_s}
     return [*pieces, (_OVERWRITE, values)]
 
 
-def _fitting(result_id: str, content: str) -> tuple[str, list[Write]]:
+def _fitting(result_id: str, content: str) -> tuple[str, list[CompanionWrite]]:
     return split_into_pieces(result_id, content, _REPLACED_PIECES_S) if len(content) > PIECE_BYTES else (content, [])
 
 
-def forget(result_id: str, part: str) -> Write:
+def forget(result_id: str, part: str) -> CompanionWrite:
     """Return the statement that lets a row expire now. A worker deletes it, unless a chord still needs its value."""
     return _FORGET, {"id": result_id, "part": part}

@@ -4,7 +4,7 @@
 from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
-from receiver.records.access import named, sql
+from receiver.records.access import pyformat_sql, sql
 from receiver.records.results.rows import (
     CHORD_COPY_PREFIX,
     GROUP_PART,
@@ -14,8 +14,8 @@ from receiver.records.results.rows import (
 )
 
 WRITE_OUTCOMES: Final = {
-    False: RepeatedRow(named(WRITE_OUTCOME)),
-    True: RepeatedRow(named(WRITE_SECONDHAND_OUTCOME)),
+    False: RepeatedRow(pyformat_sql(WRITE_OUTCOME)),
+    True: RepeatedRow(pyformat_sql(WRITE_SECONDHAND_OUTCOME)),
 }
 """By whether a state is secondhand; see `receiver.flows.outcome.BackendState`."""
 FAILED_STEPS: Final = sql(

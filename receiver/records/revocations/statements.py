@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
-from receiver.records.access import Rows, sql
+from receiver.records.access import RowReader, sql
 from receiver.records.joins.states import after_join_id
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.awaited import AWAITED, AWAITED_AMONG
@@ -45,13 +45,13 @@ BLOCKED_AT: Final = sql(
 """A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
 
 
-async def find_revocations(rows: Rows, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
+async def find_revocations(rows: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
     """Return at least the revocations of these targets, or None if nobody revokes tasks. Safe to cancel."""
     return _revocations_in(await rows.fetch_if_migrated(FIND, **_values_of(targets)))
 
 
 async def find_revocations_and_awaited(
-    rows: Rows, targets: Collection[Target], result_ids: list[str]
+    rows: RowReader, targets: Collection[Target], result_ids: list[str]
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `revocations_of`. The same query finds those of `result_ids` for whose values a reader waits."""
     if targets and result_ids:
@@ -78,7 +78,7 @@ def _revocations_in(found: list[tuple[Any, ...]]) -> list[tuple[Target, Revocati
     return [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in found if kind]
 
 
-async def find_written_at(rows: Rows, key: str) -> datetime | None:
+async def find_written_at(rows: RowReader, key: str) -> datetime | None:
     """Return when the application wrote the task with this key, or None if it has no row. Safe to cancel."""
     ((created_at,),) = await rows.fetch(SENT_AT, key=key)
     if created_at is None:

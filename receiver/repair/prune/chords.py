@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.encryption.cipher import KeyMissing
 from receiver.encryption.messages import decrypt_message
-from receiver.records.access import named
+from receiver.records.access import pyformat_sql
 from receiver.records.bodies.parts import READ_PARTS
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.blocked import REQUESTS
@@ -28,7 +28,7 @@ from receiver.repair.prune.removal import split_into_batches
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 
-    from receiver.records.access import Rows
+    from receiver.records.access import RowReader
 
 T = TypeVar("T")
 
@@ -46,7 +46,7 @@ _ZLIB: Final = "application/x-gzip"
 _MAX_DECOMPRESSED_BYTES: Final = 1024 * 1024
 """A few bytes can expand to any size. This is more than a step has that a worker compresses."""
 
-_READ_PARTS: Final = named(READ_PARTS)
+_READ_PARTS: Final = pyformat_sql(READ_PARTS)
 
 
 class IncompleteChord(NamedTuple):
@@ -109,7 +109,7 @@ def _decompress(body: bytes) -> bytes | None:
 
 
 async def find_abandoned_chords(
-    rows: Rows, names: Sequence[str], chords: Iterable[IncompleteChord]
+    rows: RowReader, names: Sequence[str], chords: Iterable[IncompleteChord]
 ) -> set[IncompleteChord]:
     """Return the chords that no task leads to. `names` are those of the views. Raises NotCommitted. Safe to cancel."""
     left = set(chords)
@@ -124,14 +124,14 @@ async def find_abandoned_chords(
     return left
 
 
-async def _read_unsuccessful_rows(rows: Rows, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
+async def _read_unsuccessful_rows(rows: RowReader, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
     async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(names), begun=await rows.now()):
         for keys in split_into_batches((key, size) for key, size, counts in page if counts):
             for row in await run_paced(rows.fetch(REQUESTS, keys=keys)):
                 yield row
 
 
-async def read_message(rows: Rows, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
+async def read_message(rows: RowReader, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
     """Decode a request's message. Return None for a task that is not Celery's, or that no worker could read either."""
     try:
         task = json.loads(request)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from msgspec import UNSET
 
 from orbit.sdk import TaskState
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.outbox import pruning as outbox
-from receiver.records.outbox.rows import CALL_S, Outbox
+from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.repair.prune.removal import split_into_batches
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
 
 T = TypeVar("T")
 
@@ -41,9 +41,9 @@ async def run_paced(step: Awaitable[T]) -> T:
     return done
 
 
-async def split_outbox_entries(rows: Rows, entries: Sequence[Entry]) -> list[list[Entry]]:
+async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) -> list[list[OutboxEntry]]:
     """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
-    size_of = await outbox.sizes(rows, [one.key for one in entries])
+    size_of = await outbox.read_request_sizes(rows, [one.key for one in entries])
     return list(split_into_batches((one, size_of[one.key]) for one in entries))
 
 
@@ -63,7 +63,7 @@ class Cleanup:
         self._client = client
         self._commit = commit
         self._queue_id = client.credentials.queue_id
-        self._rows = Rows(lane, {"queue_id": self._queue_id}, CALL_S)
+        self._rows = RowReader(lane, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
         self._outbox = Outbox(lane, self._queue_id)
 
     async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from receiver.outbox import after
-from receiver.records.access import Rows, keyset_pages
+from receiver.records.access import RowReader, keyset_pages
 from receiver.records.joins import lookups
 from receiver.records.outbox import blocked
-from receiver.records.outbox.rows import CALL_S
+from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.repair.prune.receipts import keys_with_receipts
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
     from receiver.repair.prune.tasks import EventInfo
 
 
@@ -37,7 +37,7 @@ class Dependencies:
 
     def __init__(self, lane: Lane | LanePool, queue_id: str) -> None:
         self._queue_id = queue_id
-        self._rows = Rows(lane, {"queue_id": queue_id}, CALL_S)
+        self._rows = RowReader(lane, {"queue_id": queue_id}, CALL_TIMEOUT_S)
 
     async def needed_keys(self, keys: Iterable[str]) -> set[str]:
         """Return those of these keys whose rows must stay."""
@@ -53,7 +53,7 @@ class Dependencies:
         staying = await self.needed_keys(key for one in events for key in one.keys)
         return [one for one in events if one.keys & staying]
 
-    async def removable_entries(self, entries: Sequence[Entry]) -> list[Entry]:
+    async def removable_entries(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
         """Leave out the rows of the outbox that must stay."""
         staying = await self.needed_keys(one.key for one in entries)
         return [one for one in entries if one.key not in staying]
@@ -61,11 +61,11 @@ class Dependencies:
     async def _in_requests(self, wanted: set[str], queue_id: str) -> set[str]:
         """Look at the blocked rows whose joins no receiver has made yet."""
         found: set[str] = set()
-        fetch = partial(self._rows.fetch_if_migrated, blocked.NEW_KEYS_PAGE, queue_id=queue_id)
+        fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
         async for rows in keyset_pages(fetch, at=None, after=""):
             for _, _, text in rows:
                 with suppress(msgspec.MsgspecError):  # the row will be refused
-                    found |= wanted.intersection(after.decode(text).keys)
+                    found |= wanted.intersection(after.decode_after(text).keys)
         return found
 
     async def find_blocking_failures(self, most: int) -> list[str]:

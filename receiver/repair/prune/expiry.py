@@ -17,9 +17,9 @@ from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.records.access import LONG_AGO, Rows, keyset_pages
+from receiver.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.records.joins import lookups
-from receiver.records.outbox.rows import CALL_S
+from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.results import statements
 from receiver.records.results.rows import CHORD_COPY_PREFIX, GROUP_PART, TASK_PART, UNUSED_PIECES_S, referenced_parts
 from receiver.repair.prune.common import run_paced
@@ -40,7 +40,7 @@ PROGRESS_RECHECK_S: Final = 3600
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
     """Look at all rows that are due, if the table is there. Raises DatabaseError. Safe to cancel and to repeat."""
-    rows = Rows(lane, {}, CALL_S)
+    rows = RowReader(lane, {}, CALL_TIMEOUT_S)
     fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
         sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice

@@ -69,7 +69,7 @@ class JoinCleanup(Cleanup):
                 for one in page
                 if one.is_open_chord
             }
-            broken = await find_abandoned_chords(self._rows, await self._outbox.names() or [""], chords)
+            broken = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
             await self._remove([chords[chord] for chord in broken])
 
     async def remove_rows_without_chords(self, before: datetime) -> None:
@@ -92,7 +92,7 @@ class JoinCleanup(Cleanup):
         fetch = partial(
             self._rows.fetch,
             pruning.SELECT_OLD,
-            names=await self._outbox.names() or [""],
+            names=await self._outbox.receiver_names() or [""],
             before=before,
             most=PAGE_SIZE,
         )

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.outbox.rows import Entry
+    from receiver.records.outbox.rows import OutboxEntry
 
 PAGE_SIZE: Final = 500
 REVOCATION_REACH: Final = timedelta(days=30)
@@ -84,10 +84,10 @@ class LeftoverCleanup(Cleanup):
             before = min(before, task.created_at - REVOCATION_REACH)
         await self._repeat(partial(_delete_revocations, before, queues))
 
-    async def _open_tasks(self) -> AsyncIterator[Entry]:
+    async def _open_tasks(self) -> AsyncIterator[OutboxEntry]:
         """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
         unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
-        for pages in (*unsent, self._outbox.unanswered()):
+        for pages in (*unsent, self._outbox.pages_without_result()):
             async for page in pages:
                 for task in page:
                     yield task

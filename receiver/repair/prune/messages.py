@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from receiver.records import old_messages
-from receiver.records.access import LONG_AGO, Rows, execute_each
-from receiver.records.state import CALL_S
+from receiver.records.access import LONG_AGO, RowReader, execute_each
+from receiver.records.state import CALL_TIMEOUT_S
 from receiver.repair.prune.common import run_paced
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class OldMessages:
     """The messages that are older than `period`. The methods raise DatabaseError, and are safe to cancel and repeat."""
 
     def __init__(self, lane: Lane | LanePool, period: timedelta) -> None:
-        self._rows = Rows(lane, {}, CALL_S)
+        self._rows = RowReader(lane, {}, CALL_TIMEOUT_S)
         self._period = period
 
     async def exist(self) -> bool:

@@ -19,8 +19,8 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.records import event_sql, state
-from receiver.records.access import Rows, again
-from receiver.records.body import Body, body_of, without_result
+from receiver.records.access import RowReader, retry_transient
+from receiver.records.body import BodyState, classify_body, without_result
 from receiver.records.queries import SIZES
 from receiver.repair import RepairRefused
 from receiver.repair.prune.dependencies import Dependencies
@@ -78,7 +78,7 @@ class Pruner:
         self._state = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._rows = Rows(self._lane, self._scope, _TIMES.statement_s, _TRIES)
+        self._rows = RowReader(self._lane, self._scope, _TIMES.statement_s, _TRIES)
         self._awaited = Dependencies(self._state, queue_id)
         self._progress = progress
         self._quarantine = False  # an older receiver has no table for refused events
@@ -111,10 +111,10 @@ class Pruner:
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
             # A text that was changed stays as it is, so that `receiver verify` still finds it.
-            shorter = without_result(text) if body_of(text, sha256) is Body.WHOLE else None
+            shorter = without_result(text) if classify_body(text, sha256) is BodyState.WHOLE else None
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
-                writes.append((event_sql.SHORTEN, {**key, "event": shorter}))
+                writes.append((event_sql.REMOVE_RESULT, {**key, "event": shorter}))
                 done = done.plus(PruneCounts(1, len(text.encode()) - len(shorter.encode())))
         if writes and not dry_run:
             await tx.together(*writes)
@@ -128,7 +128,7 @@ class Pruner:
         """
         pruned = PruneCounts()
         self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
-        self._has_state = await again(partial(state.usable, self._state), _TRIES) is None
+        self._has_state = await retry_transient(partial(state.why_unusable, self._state), _TRIES) is None
         while True:
             found = PruneCounts()
             async for event_ids in self._batches(before, (), every=True):
@@ -143,7 +143,7 @@ class Pruner:
         if not dry_run:
             if newest is not None and self._has_state:
                 # The time of the prune commits first, so a replay never takes the removed events for lost ones.
-                note = partial(state.note_pruned, scope=self._scope, until=newest)
+                note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
                 await self._state.run(note, budget_s=_TIMES.statement_s)
             await delete_rows(tx, self._scope, removal, has_quarantine=self._quarantine)
         return PruneCounts(len(removal.events), 0, len(removal.views))
@@ -153,7 +153,7 @@ class Pruner:
 
         With `every`, also of those without a result.
         """
-        async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE_SIZE, before=before, all=every):
+        async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=every):
             sizes = {one: size for one, size in rows if size is not None and one not in without}
             if every:  # the view goes too, and has the whole result even if the event has lost it
                 events = await describe_events(self._rows, list(sizes), has_quarantine=self._quarantine)
@@ -172,6 +172,6 @@ class Pruner:
 
         begun = time.monotonic()
         begin = self._lane.read if dry_run else self._lane.run
-        done: PruneCounts = await again(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
+        done: PruneCounts = await retry_transient(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
         await asyncio.sleep(min(time.monotonic() - begun, _MAX_PAUSE_S))
         return done

@@ -24,7 +24,7 @@ from orbit.sdk import TaskState
 from receiver.outbox.keys import DERIVED_PREFIX, is_derived
 from receiver.records import histories, quarantine, view_sql
 from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
-from receiver.records.histories import PAGE, Writer
+from receiver.records.histories import PAGE_SIZE, ReceiptWriter
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.repair.prune.common import Cleanup, can_still_run, run_paced
 from receiver.repair.prune.removal import split_into_batches
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from receiver.records.access import Rows
+    from receiver.records.access import RowReader
     from receiver.repair.prune.common import Commit
     from receiver.repair.prune.removal import Cutoffs
 
@@ -59,12 +59,12 @@ def may_write_receipts() -> bool:
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
 
-async def keys_with_receipts(rows: Rows, keys: Collection[str]) -> dict[str, str]:
+async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str, str]:
     """Map those of these keys whose histories have receipts to the histories. Raises NotCommitted. Safe to cancel."""
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
-    history_of = {key: key for key in keys} | await histories.lineages_of(rows, list(filter(is_derived, keys)))
-    found = await histories.with_receipts(rows, set(history_of.values()))
+    history_of = {key: key for key in keys} | await histories.find_lineages(rows, list(filter(is_derived, keys)))
+    found = await histories.find_keys_with_receipts(rows, set(history_of.values()))
     return {key: history for key, history in history_of.items() if history in found}
 
 
@@ -91,13 +91,13 @@ class ReceiptCleanup(Cleanup):
         before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
-            over = await run_paced(self._over_among([Writer._make(row) for row in page], thorough=False))
+            over = await run_paced(self._over_among([ReceiptWriter._make(row) for row in page], thorough=False))
             # No task writes these rows any more, so no transaction of the application can meet our locks.
             while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in over]):
                 for batch in split_into_batches((columns, size) for *columns, size in rows):
                     await run_paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
 
-    async def _over_among(self, writers: Sequence[Writer], *, thorough: bool) -> list[Writer]:
+    async def _over_among(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
         """Return the writers whose whole histories are over.
 
         A live history nearly always has an old or unsent row that is not over. The newer rows are many, so they are
@@ -106,8 +106,8 @@ class ReceiptCleanup(Cleanup):
         runs_of = await self._runs_of(writers, thorough=thorough)
         outcomes = await self._outcomes_of(run for own in runs_of.values() for run in own)
         in_orbit = await self._events_in_orbit([outcome.event_id for outcome in outcomes.values()])
-        over: list[Writer] = []
-        in_doubt: list[Writer] = []
+        over: list[ReceiptWriter] = []
+        in_doubt: list[ReceiptWriter] = []
         for writer, own in runs_of.items():
             if await self._are_over(own, outcomes, in_orbit):
                 last = outcomes.get(max(run.task_id for run in own))
@@ -115,7 +115,7 @@ class ReceiptCleanup(Cleanup):
                 (in_doubt if may_go_on else over).append(writer)
         return over + (await self._over_among(in_doubt, thorough=True) if in_doubt else [])
 
-    async def _runs_of(self, writers: Sequence[Writer], *, thorough: bool) -> dict[Writer, list[_Run]]:
+    async def _runs_of(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> dict[ReceiptWriter, list[_Run]]:
         """A writer counts by itself too, because a schedule's task and an operator's retry have no outbox row."""
         has_celery = any(writer.is_celery for writer in writers)
         successors = await self._successors_by_history(thorough=thorough) if has_celery else {}
@@ -123,7 +123,7 @@ class ReceiptCleanup(Cleanup):
         history_of = {key: task_key for task_key in task_keys for key in (task_key, *successors.get(task_key, ()))}
         sent: dict[str, list[_Run]] = defaultdict(list)
         for keys in split_into_batches((key, 0) for key in history_of):
-            for row in await self._outbox.keyed(*keys):
+            for row in await self._outbox.find_by_keys(*keys):
                 if row.queue in {self._queue_id, NO_QUEUE}:
                     sent[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
         return {
@@ -144,7 +144,7 @@ class ReceiptCleanup(Cleanup):
 
     async def _derived_keys(self, *, thorough: bool) -> AsyncIterator[list[str]]:
         if thorough:
-            async for rows in self._rows.pages(histories.KEYS_LIKE, PAGE, pattern=f"{DERIVED_PREFIX}%"):
+            async for rows in self._rows.pages(histories.KEYS_LIKE, PAGE_SIZE, pattern=f"{DERIVED_PREFIX}%"):
                 yield [key for (key,) in rows]
             return
         pages_of = partial(self._outbox.pages, queues=(self._queue_id, NO_QUEUE))
@@ -155,7 +155,7 @@ class ReceiptCleanup(Cleanup):
 
     async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
         """If several names of the receiver have stored a task's result, the latest counts."""
-        names, found = await self._outbox.names(), {}
+        names, found = await self._outbox.receiver_names(), {}
         for task_ids in split_into_batches((task_id, 0) for task_id in {run.task_id for run in runs}):
             for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
                 found[task_id] = view_sql.Outcome(*columns)
@@ -191,7 +191,9 @@ class ReceiptCleanup(Cleanup):
             return False
         if await self._removed_until() < run.seen_at:
             return False
-        return not await self._rows.fetch_if_migrated(quarantine.KEEPS, task_id=run.task_id, since=self._cutoffs.failed)
+        return not await self._rows.fetch_if_migrated(
+            quarantine.HAS_RESULT_OF_TASK, task_id=run.task_id, since=self._cutoffs.failed
+        )
 
     async def _removed_until(self) -> datetime:
         """Any subscription tells it. `get_removal` would need a permission that `receiver prune` does not have."""

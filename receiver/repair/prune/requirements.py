@@ -12,7 +12,7 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.settings import SettingsError
 from receiver.config.retention import RETENTION_VARIABLE
 from receiver.records import event_sql, state
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.records.privileges import delete_nothing
 from receiver.setup.binding import none_if_unsupported
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 _TABLES: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine", "receiver_outbox")
-_INDEXES: Final = {"by_time": event_sql.INDEX, "by_task": event_sql.TASK_INDEX}
+_INDEXES: Final = {"by_time": event_sql.CREATE_TIME_INDEX, "by_task": event_sql.CREATE_TASK_INDEX}
 _PERMISSIONS: Final = (Permission.QUEUES_MANAGE, Permission.TASKS_READ)
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 
@@ -60,13 +60,13 @@ async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
 
 async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
     found = []
-    fetch = Rows(lane, {}, state.CALL_S).fetch
+    fetch = RowReader(lane, {}, state.CALL_TIMEOUT_S).fetch
     errors = {table: await _try_delete(lane, table) for table in _TABLES}
     if missing := [table for table, errno in errors.items() if errno == NO_SUCH_TABLE]:
         found.append(UnmetRequirement(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
     if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
         found.append(UnmetRequirement(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
-    if obstacle := await state.usable(lane):
+    if obstacle := await state.why_unusable(lane):
         found.append(UnmetRequirement(obstacle, "run `receiver migrate`, and let the account use the table"))
     indexes = dict(await fetch(event_sql.INDEXES))
     return found + [
@@ -78,7 +78,7 @@ async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
 
 async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> str:
     """Return how the account gets these privileges. Raises NotCommitted. Safe to cancel."""
-    ((database, account),) = await Rows(lane, {}, state.CALL_S).fetch(_ACCOUNT)
+    ((database, account),) = await RowReader(lane, {}, state.CALL_TIMEOUT_S).fetch(_ACCOUNT)
     database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
     return f"as an administrator, run: GRANT {privileges} ON {database}.* TO {user}@{host}"
 
@@ -86,7 +86,7 @@ async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> 
 async def _try_delete(lane: Lane, table: str) -> int | None:
     """Try to delete no row. Unlike a list of grants, this also covers roles and wildcards."""
     try:
-        await lane.run(partial(Transaction.execute, statement=delete_nothing(table)), budget_s=state.CALL_S)
+        await lane.run(partial(Transaction.execute, statement=delete_nothing(table)), budget_s=state.CALL_TIMEOUT_S)
     except NotCommitted as error:
         if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
             raise

@@ -25,7 +25,7 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.records import state
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
 from receiver.repair.prune.common import run_paced
@@ -91,7 +91,7 @@ class RetentionJob:
         self._check_fence = check_fence
         self._names = (settings.consumer_name, *earlier_names)
         self._queue_id = settings.credentials.queue_id
-        self._rows = Rows(lanes, settings.scope, state.CALL_S)
+        self._rows = RowReader(lanes, settings.scope, state.CALL_TIMEOUT_S)
         self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._thorough_at = 0.0
         self._keeps_all = True
@@ -224,7 +224,7 @@ class RetentionJob:
     async def _remove_in_orbit(self, request: RemoveTasks) -> int:
         count = 0
         while True:
-            await self._lanes.read(self._check_fence, budget_s=state.CALL_S)
+            await self._lanes.read(self._check_fence, budget_s=state.CALL_TIMEOUT_S)
             answer = await run_paced(self._client.remove_tasks(self._queue_id, request))
             count += answer.removed
             if answer.next is UNSET:
@@ -239,4 +239,4 @@ class RetentionJob:
             await self._check_fence(tx)
             return done
 
-        return await self._lanes.run_again(fenced, budget_s=state.CALL_S)
+        return await self._lanes.run_again(fenced, budget_s=state.CALL_TIMEOUT_S)

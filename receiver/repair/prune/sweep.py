@@ -13,12 +13,12 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql, quarantine, state, view_sql
-from receiver.records.access import LONG_AGO, Rows, keyset_pages
-from receiver.records.event_sql import Stored
+from receiver.records.access import LONG_AGO, RowReader, keyset_pages
+from receiver.records.event_sql import OldEvent
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.records.quarantine import State as EntryState
+from receiver.records.quarantine import QuarantineState as EntryState
 from receiver.repair.prune import tasks
 from receiver.repair.prune.common import Cleanup, run_paced, split_outbox_entries
 from receiver.repair.prune.dependencies import Dependencies
@@ -53,7 +53,7 @@ _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUN
 T = TypeVar("T")
 
 
-async def _event_ids_of_task(rows: Rows, task_id: str) -> list[str]:
+async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
     return [one for (one,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH_SIZE)]
 
 
@@ -84,7 +84,9 @@ class Sweep(Cleanup):
         await self._events_between(scope, LONG_AGO, cutoffs.failed)
         if cutoffs.failed == cutoffs.finished:
             return
-        stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION_NAME), budget_s=state.CALL_S)
+        stored = await self._lanes.read(
+            partial(state.read, scope=scope, name=_POSITION_NAME), budget_s=state.CALL_TIMEOUT_S
+        )
         position = parse_time(stored, _POSITION_NAME).replace(tzinfo=None) if stored else LONG_AGO
         since, recent = max(position, cutoffs.failed), cutoffs.finished - LOOK_BACK
         if since < recent and not thorough:
@@ -96,11 +98,11 @@ class Sweep(Cleanup):
 
     async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
         """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
-        rows = Rows(self._lanes, scope, state.CALL_S)
+        rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
         held: datetime | None = None
         fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE_SIZE)
         async for found in keyset_pages(fetch, at=since, after=""):
-            page = [Stored(*row) for row in found]
+            page = [OldEvent(*row) for row in found]
             waiting = await run_paced(self._remove_among(rows, page))
             if waiting and held is None:
                 held = waiting[0].accepted_at
@@ -109,7 +111,7 @@ class Sweep(Cleanup):
                 break
         return held
 
-    async def _remove_among(self, rows: Rows, page: Sequence[Stored]) -> list[Stored]:
+    async def _remove_among(self, rows: RowReader, page: Sequence[OldEvent]) -> list[OldEvent]:
         """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
         task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
         found = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_ids.values())))
@@ -128,7 +130,7 @@ class Sweep(Cleanup):
         reviews = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
         return [one for one in waiting if task_ids[one.event_id] not in reviews]
 
-    async def _with_originals(self, rows: Rows, event_ids: list[str]) -> dict[str, list[tasks.EventInfo]]:
+    async def _with_originals(self, rows: RowReader, event_ids: list[str]) -> dict[str, list[tasks.EventInfo]]:
         """Return these events by task, and those of the tasks that they repeat, if Orbit has removed them too.
 
         So a failure or a review goes with its retry, although it would not be due by itself.
@@ -144,14 +146,14 @@ class Sweep(Cleanup):
                     event_ids += own
         return dict(found)
 
-    async def _remove_histories(self, rows: Rows, events: Mapping[str, Sequence[tasks.EventInfo]]) -> set[str]:
+    async def _remove_histories(self, rows: RowReader, events: Mapping[str, Sequence[tasks.EventInfo]]) -> set[str]:
         """Remove these tasks, given with their events, each before its retries. Return those that are left."""
         retry_of = {task_id: one.retry_of for task_id, own in events.items() for one in own if one.retry_of}
         keys = {task_id: one.key for task_id, own in events.items() for one in own if one.key}
         left = {
             one.task_id for one in await self._awaited.needed_events([one for own in events.values() for one in own])
         }
-        request_sizes = await outbox.sizes(rows, keys.values())
+        request_sizes = await outbox.read_request_sizes(rows, keys.values())
         sizes = (
             (task_id, sum(one.size for one in events[task_id]) + request_sizes[keys.get(task_id, "")])
             for task_id in sort_originals_first(events, retry_of)
@@ -193,9 +195,9 @@ class Sweep(Cleanup):
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
             staying = await keys_with_receipts(self._rows, [entry.key for entry in page if entry.key])
             gone = [one for one in page if one.event_id not in kept and one.key not in staying]
-            rows = Rows(self._lanes, scope, state.CALL_S)
+            rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
             sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
-            request_sizes = await outbox.sizes(rows, [one.key for one in gone if one.key])
+            request_sizes = await outbox.read_request_sizes(rows, [one.key for one in gone if one.key])
             for entries in split_into_batches(
                 (one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone
             ):
@@ -233,7 +235,7 @@ class Sweep(Cleanup):
 
         Such a row also goes if a task waits for it. That task would wait in silence, whereas a missing key is reported.
         """
-        async for page in self._outbox.unanswered(before=self._cutoffs.failed):
+        async for page in self._outbox.pages_without_result(before=self._cutoffs.failed):
             removed = await find_removed_tasks(self._client, page, self._gone.removed_until)
             staying = await keys_with_receipts(self._rows, [row.key for row in removed])
             for entries in await split_outbox_entries(self._rows, [row for row in removed if row.key not in staying]):
@@ -254,8 +256,8 @@ class Sweep(Cleanup):
         async def work(tx: Transaction) -> T:
             done = await remove(tx)
             if status.removed_until is not UNSET:
-                await state.note_removed(tx, self._scope, parse_time(status.removed_until, "removed_until"))
-                await state.note_pruned(tx, self._scope, settled_until(status))
+                await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
+                await state.advance_pruned_until(tx, self._scope, settled_until(status))
             return done
 
         return await self._commit(work)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.access import Rows
+    from receiver.records.access import RowReader
 
 
 class _EventFields(msgspec.Struct):
@@ -64,7 +64,7 @@ class LockedRemoval(NamedTuple):
         )
 
 
-async def describe_events(rows: Rows, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
+async def describe_events(rows: RowReader, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
     """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
     found = [
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
@@ -100,7 +100,7 @@ async def lock_removable(
             continue  # no receiver has written this
         if contested.isdisjoint({event_id, about.task_id}):
             events.append(OldEvent(event_id, about.task_id, bool(applied)))
-            keys[about.task_id] = about.key, (about.labels or {}).get(successors.LABEL)
+            keys[about.task_id] = about.key, (about.labels or {}).get(successors.RESUBMITTED_KEY_LABEL)
     rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys)}) if keys else []
     removal = plan_removal(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
     newest = max((times[one] for one in removal.events), default=None)
@@ -119,6 +119,6 @@ async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Remova
     if removal.events:
         await tx.execute(event_sql.REMOVE, {**scope, "event_ids": removal.events})
         if has_quarantine:
-            await tx.execute(quarantine.FORGET, {**scope, "ids": removal.events})
+            await tx.execute(quarantine.REMOVE_FOR_EVENTS, {**scope, "ids": removal.events})
     if removal.views:
         await tx.together(*((view_sql.REMOVE, {**scope, "task_id": one}) for one in removal.views))

@@ -26,8 +26,8 @@ from orbit.protocol.events.event import Event
 from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.records import event_sql, state
-from receiver.records.access import NOW, Rows
-from receiver.records.body import Body, body_of
+from receiver.records.access import NOW, RowReader
+from receiver.records.body import BodyState, classify_body
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import any_supersedes
 from receiver.setup.names import read_names
@@ -135,7 +135,7 @@ class ReprocessRun:
         if not position.by_time:
             self._scopes = [self._home]
         for scope in self._scopes:
-            async for rows in Rows(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
+            async for rows in RowReader(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
                 for one in (_parse_row(*row) for row in rows):
                     self._index.add(one.event, due=one.accepted_at if one.accepted_at <= position.begun else None)
                 progress(len(rows))
@@ -157,7 +157,7 @@ class ReprocessRun:
         # The transaction has locked none of the user's rows yet, so it can wait for receivers without a deadlock. Later
         # queries then need not go back as far.
         ((now,),) = await tx.fetch(NOW)
-        await self._new_events(tx, event_sql.ALL_SINCE)
+        await self._new_events(tx, event_sql.IDS_SINCE_LOCKING)
         self._since = max(self._begun, now - _MAX_INSERT_TIME)
         batch = self._index.batch(position.after, self._subjects, _BATCH_CHARACTERS)
         rows = await self._read(tx, [one for event_ids in batch.values() for one in event_ids])
@@ -182,7 +182,7 @@ class ReprocessRun:
             taken += 1
             if calls.took_s > _MAX_CALLS_S:
                 break
-        if called and any_supersedes(await self._new_events(tx, event_sql.SINCE), called):
+        if called and any_supersedes(await self._new_events(tx, event_sql.IDS_SINCE), called):
             raise _Superseded
         position.finished = not batch
         await state.write(tx, self._home, self._name, msgspec.json.encode(position).decode())
@@ -252,11 +252,11 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
 
 
 def _parse_row(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _InboxRow:
-    body = body_of(text, sha256)
+    body = classify_body(text, sha256)
     try:
         event = Event.parse(text.encode())
     except ValueError:
         event = None
-    if body is Body.CHANGED or event is None or event.event_id != event_id:
+    if body is BodyState.CHANGED or event is None or event.event_id != event_id:
         raise RepairRefused(f"the stored event {event_id!r} was changed; run: receiver verify")
-    return _InboxRow(event, bool(applied), body is Body.PRUNED, accepted_at)
+    return _InboxRow(event, bool(applied), body is BodyState.PRUNED, accepted_at)

@@ -12,7 +12,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.statements import SELECT_MANY
 from receiver.records import event_sql, quarantine, view_sql
-from receiver.records.access import Rows, if_migrated
+from receiver.records.access import RowReader, if_migrated
 from receiver.records.event_sql import SELECT_SCOPES
 from receiver.records.quarantine import QuarantinedIds
 from receiver.records.queries import SIZES
@@ -121,7 +121,7 @@ class TableReader:
         self, scope: Scope, event_ids: Collection[str]
     ) -> dict[str, tuple[str | None, str | None]]:
         """Return `key` and `occurred_at` of stored events."""
-        rows = await self._rows(scope).fetch(event_sql.ABOUT, event_ids=list(event_ids))
+        rows = await self._rows(scope).fetch(event_sql.KEYS_AND_TIMES, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 
     def _wanted(self, chunk: list[InboxRow]) -> list[InboxRow]:
@@ -129,5 +129,5 @@ class TableReader:
             return chunk
         return [one for one in chunk if one.content is not None and one.content.task_id == self._task_id]
 
-    def _rows(self, scope: Scope | None = None) -> Rows:
-        return Rows(self._lane, scope._asdict() if scope else {}, _TIMES.statement_s, _TRIES)
+    def _rows(self, scope: Scope | None = None) -> RowReader:
+        return RowReader(self._lane, scope._asdict() if scope else {}, _TIMES.statement_s, _TRIES)

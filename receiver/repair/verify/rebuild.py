@@ -115,7 +115,7 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
 async def _write_views(transaction: Transaction, scope: Scope, wrong: dict[str, InboxRow]) -> int:
     key = scope._asdict()
     event_ids = [stored.event_id for stored in wrong.values()]
-    if len(await transaction.fetch(event_sql.HOLD, {**key, "event_ids": event_ids})) < len(event_ids):
+    if len(await transaction.fetch(event_sql.LOCK_SHARED, {**key, "event_ids": event_ids})) < len(event_ids):
         raise _RowChanged  # `receiver prune` has removed one together with its view
     if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
         await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})

@@ -13,7 +13,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.protocol.json.values import parse_counter, parse_id
 from receiver.inbox.outcome import Outcome
-from receiver.records.body import Body, body_of
+from receiver.records.body import BodyState, classify_body
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -172,8 +172,10 @@ def parse_inbox_row(scope: Scope, event_id: str, text: str, sha256: str, applied
         id_in_text, content = content.event_id, None
     if content is not None and (content.queue_id != scope.queue_id or content.event_type not in RESULT_EVENT_TYPES):
         content = None
-    body = body_of(text, sha256)
-    return InboxRow(event_id, bool(applied), body is not Body.CHANGED, content, body is Body.PRUNED, id_in_text)
+    body = classify_body(text, sha256)
+    return InboxRow(
+        event_id, bool(applied), body is not BodyState.CHANGED, content, body is BodyState.PRUNED, id_in_text
+    )
 
 
 def is_repairable(fault: Fault) -> bool:

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from receiver import Receiver
-from receiver.records.state import note_pruned
+from receiver.records.state import advance_pruned_until
 from receiver.restore import fence, watch
 from receiver.restore.recovery import Recovery
 from tests.faults.database.test_fence import client
@@ -114,7 +114,7 @@ async def test_a_second_receiver_and_pruned_rows_pause_nothing(receiver, variabl
         tasks = await results(6)
         await rounds.run_one()
         # What `prune --tasks` does, which itself only takes old rows.
-        await receiver.lane().run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
+        await receiver.lane().run(lambda tx: advance_pruned_until(tx, scope, datetime.now(UTC)), budget_s=30)
         for table in ("receiver_inbox", "receiver_task_views"):
             await receiver.sql(f"DELETE FROM {table}")
         await rounds.run_one()

@@ -12,7 +12,7 @@ from orbit.mysql.statement import Statement
 from orbit.sandbox import mysql_server
 from receiver.celery.sending import own_connection
 from receiver.outbox.connections import IS_READ_ONLY
-from receiver.outbox.outages import Waiter, waiting
+from receiver.outbox.outages import OutageWaiter, waiting_out_outages
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually, wait_until
 from tests.support.receiver.looping import Project
@@ -90,7 +90,7 @@ async def test_connections_that_only_read_follow_an_address_that_moves_late(pair
 
         await pair.promote_replica()
         assert await server_of(reader) == await fetch() == OLD, "a page can still be shown"
-        with waiting(Waiter(lambda _: pair.move_address())):
+        with waiting_out_outages(OutageWaiter(lambda _: pair.move_address())):
             assert await fetch() == NEW, "a task waits for the primary"
         assert await server_of(reader) == NEW
 

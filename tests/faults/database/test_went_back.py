@@ -14,7 +14,7 @@ from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
 from orbit.server.services.retention import Retention
-from receiver.records.state import note_pruned
+from receiver.records.state import advance_pruned_until
 from receiver.restore.loss import LossCheck
 from receiver.setup.install import init
 from tests.support.database.admin import named_rows as sql
@@ -134,7 +134,7 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             # The inbox goes back without the checkpoint. Pruned, the same rows are no loss.
             await receiver.sql("DELETE FROM receiver_inbox")
             assert sorted(await check.find_missing()) == sorted(ids[:2])
-            await lane.run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
+            await lane.run(lambda tx: advance_pruned_until(tx, scope, datetime.now(UTC)), budget_s=30)
             assert await check.find_missing(advance=True) == []
 
             # Orbit went back, and has used a number again. Such a recent delivery stays ahead of the checkpoint.

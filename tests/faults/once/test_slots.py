@@ -3,7 +3,7 @@
 
 import pytest
 
-from receiver.records.receipts import PAGE
+from receiver.records.receipts import PAGE_SIZE
 from tests.support.django_once.site import KINDS, UNSUCCESSFUL, rows_of_import, site  # noqa: F401
 from tests.support.processes.waiting import eventually
 
@@ -137,7 +137,7 @@ async def test_each_retry_by_an_operator_skips_the_finished_steps(site, kind):
 
 
 async def test_more_finished_steps_than_one_query_returns_are_skipped(site):
-    last = PAGE + 100
+    last = PAGE_SIZE + 100
     site.points.order("crash", f"many.{last}")
     async with site.succeeding():
         await site.send(f"celery_steps.delay('many', {last + 1})")

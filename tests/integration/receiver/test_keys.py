@@ -12,7 +12,7 @@ from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskSt
 from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
-from receiver.records.event_sql import KEY_INDEX, KEYED
+from receiver.records.event_sql import CREATE_KEY_INDEX, IDS_BY_KEY
 from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.observe.page.test_views import Scene
@@ -97,7 +97,9 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         await search(orbit, "ConnectionError at")
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("receiver.records.queries.FEW", -1)  # too large to read: first Orbit answers, then the index
+            patch.setattr(
+                "receiver.records.queries.MAX_UNINDEXED_ROWS", -1
+            )  # too large to read: first Orbit answers, then the index
             await search(inbox)
             await named_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)
             await receiver.sql(INDEX)
@@ -137,7 +139,7 @@ async def test_labels_are_bounded_and_part_of_the_content(client):
 
 
 async def test_keys_are_found_without_a_scan(client, receiver, platform_dsn):
-    assert INDEX.split() == KEY_INDEX.split()
+    assert INDEX.split() == CREATE_KEY_INDEX.split()
     await receiver.sql(INDEX)
     for number in range(3):
         await apply(nothing, make_event(key=str(number)), dsn=receiver.dsns.admin.render())
@@ -151,7 +153,7 @@ async def test_keys_are_found_without_a_scan(client, receiver, platform_dsn):
         values = {name: given[name] for name in statement.names}
         return (await receiver.lane(dsn).read(lambda tx: tx.fetch(explain, values), budget_s=10))[0][0]
 
-    assert "lookup on receiver_inbox using by_key" in await plan(receiver.dsns.run, KEYED)
+    assert "lookup on receiver_inbox using by_key" in await plan(receiver.dsns.run, IDS_BY_KEY)
     for statement in (browse.KEYED, BY_KEY, ORIGIN):
         found = await plan(platform_dsn, statement)
         assert re.search("ix_tasks_key|ix_operations_resource", found), found

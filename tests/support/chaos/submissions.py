@@ -7,7 +7,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from receiver.outbox.sending import OFFER_S
+from receiver.outbox.sending import OFFER_TIMEOUT_S
 from tests.support.chaos.faults import FIRE_S, at_frame
 from tests.support.chaos.world import NODES
 from toxiproxy import CutAtFrame, DropFrame, HoldFrame, RepeatFrame
@@ -61,7 +61,7 @@ def _for_new_node(world: World, planned: Planned) -> Planned:
 _FRAMES: Final[Mapping[str, Callable[[Planned], Fault]]] = {
     f"lose the answer to {_SUBMIT}": lambda _: DropFrame("ack", answers=_SUBMIT),
     f"hold the answer to {_SUBMIT} until the task is sent again": lambda planned: HoldFrame(
-        "ack", answers=_SUBMIT, until=OFFER_S + planned.lasts_s
+        "ack", answers=_SUBMIT, until=OFFER_TIMEOUT_S + planned.lasts_s
     ),
     f"cut before {_SUBMIT}": lambda _: CutAtFrame(_SUBMIT, direction="client", when="before"),
     f"cut after {_SUBMIT}": lambda _: CutAtFrame(_SUBMIT, direction="client", when="after"),

@@ -19,7 +19,7 @@ from orbit.protocol.events.event import Event
 from orbit.protocol.json import strict
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Requested
-from receiver.records.body import Body, body_of, without_result
+from receiver.records.body import BodyState, classify_body, without_result
 from tests.support.contract.pages import DOCS
 from tests.support.wire import conversations, worker_conversations
 from tests.support.wire.conversations import Pair, ident
@@ -67,10 +67,10 @@ def read_event(data: bytes) -> None:
     except ProtocolError:
         return
     assert Event.parse(event.text.encode()) == event
-    assert body_of(event.text, event.sha256) is Body.WHOLE
+    assert classify_body(event.text, event.sha256) is BodyState.WHOLE
     shorter = without_result(event.text)
     if shorter is not None:
-        assert body_of(shorter, event.sha256) is Body.PRUNED
+        assert classify_body(shorter, event.sha256) is BodyState.PRUNED
         assert without_result(shorter) is None
 
 

@@ -16,7 +16,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.records import migrate
-from receiver.records.migrate import STEPS, Step
+from receiver.records.migrate import STEPS, MigrationStep
 from receiver.repair.prune import prune, removal
 from receiver.settings import load_dsn
 from tests.support.receiver.bench import NAME
@@ -33,11 +33,11 @@ T = TypeVar("T")
 _log = get_logger("tests.interrupted")
 
 
-def _index(version: int) -> Step:
+def _index(version: int) -> MigrationStep:
     statement = (
         f"ALTER TABLE receiver_quarantine ADD INDEX test_{version} (task_id), COMMENT 'Result Inbox, version {version}'"
     )
-    return Step(version, f"add the index test_{version}", Statement(statement), {})
+    return MigrationStep(version, f"add the index test_{version}", Statement(statement), {})
 
 
 MORE = (*STEPS, _index(STEPS[-1].version + 1), _index(STEPS[-1].version + 2))

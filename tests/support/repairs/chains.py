@@ -16,7 +16,7 @@ from celery import chain
 
 from orbit.runtime.shutdown import Shutdown
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
-from receiver.app.worker import working
+from receiver.app.worker import running_worker
 from receiver.settings import load_consume_settings
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
@@ -56,7 +56,7 @@ class Shop:
         """Run a worker and a receiver, and at the end wait until they have nothing to do."""
         settings = load_consume_settings(self.scene.variables)
         self.scene.end_claims()
-        with self.scene.running(lambda: working(settings.handler, settings, Shutdown(), DEADLINE_S)):
+        with self.scene.running(lambda: running_worker(settings.handler, settings, Shutdown(), DEADLINE_S)):
             yield
             wait_until(lambda: not self.sql(_OPEN), "each task to have its result", deadline_s=DEADLINE_S)
             self.scene.settle()

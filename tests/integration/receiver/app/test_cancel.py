@@ -6,7 +6,7 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidRequest
-from receiver.outbox.revoked import Lookup, Revoked
+from receiver.outbox.revoked import RevocationLookup, RevocationReader
 from receiver.records.revocations.rows import make_target
 from receiver.records.revocations.statements import FIND
 from receiver.testing import apply, make_event, run_tasks
@@ -15,7 +15,7 @@ from tests.support.processes.waiting import until
 from tests.support.receiver import jobs
 from tests.support.receiver.library import engine_of
 
-LOOKUP = Lookup("a", (make_target("key", "a"),), 0)
+LOOKUP = RevocationLookup("a", (make_target("key", "a"),), 0)
 
 
 async def cancel(shop, key, *, commit=True):
@@ -59,7 +59,7 @@ async def test_only_an_application_that_revokes_waits_while_the_table_cannot_be_
         f"ALTER TABLE receiver_revocations RENAME COLUMN {one}" for one in ("kind TO hidden", "hidden TO kind")
     )
     async with LanePool(shop.run_dsn, 1, name="test") as lanes:
-        revoked = Revoked(lanes, QUEUE_ID)
+        revoked = RevocationReader(lanes, QUEUE_ID)
         await revoked.start()
         await shop.sql(hide)
         assert await revoked.find(LOOKUP) is None
@@ -76,7 +76,7 @@ async def test_only_an_application_that_revokes_waits_while_the_table_cannot_be_
 async def test_a_worker_is_ready_again_when_its_last_waiting_task_is_stopped(shop):
     await shop.sql("ALTER TABLE receiver_revocations RENAME COLUMN kind TO hidden")
     async with LanePool(shop.run_dsn, 1, name="test") as lanes:
-        revoked = Revoked(lanes, QUEUE_ID)
+        revoked = RevocationReader(lanes, QUEUE_ID)
         finding = asyncio.create_task(revoked.find(LOOKUP))
         await until(lambda: revoked.problem)
         finding.cancel()

@@ -91,6 +91,6 @@ async def test_every_kind_of_session_reads_it(paid, shop, receiver):
 async def test_each_table_is_read_by_its_primary_key(paid, shop):
     await shop.commit(*(jobs.unheard.statement(number) for number in range(10)))
     await run_tasks(jobs.app, dsn=shop.dsn)
-    query = progress.query() % {"name": "'task-result-view'", "key": "'a'", "handler": "'jobs.charge'"}
+    query = progress.progress_query() % {"name": "'task-result-view'", "key": "'a'", "handler": "'jobs.charge'"}
     plan = await shop.sql(f"EXPLAIN FORMAT=TRADITIONAL {query}")
     assert [(row["key"], row["rows"]) for row in plan] == [("PRIMARY", 1)] * 3

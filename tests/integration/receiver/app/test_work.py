@@ -15,7 +15,7 @@ from orbit.runtime.shutdown import Shutdown
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import HTTPError, OrbitClient
 from receiver import App
-from receiver.app.worker import working
+from receiver.app.worker import running_worker
 from receiver.settings import load_settings
 from receiver.testing import run_tasks
 from tests.support.database.admin import sql
@@ -184,7 +184,7 @@ async def test_a_refused_worker_makes_the_receiver_drain(tmp_path, node, platfor
     app, shutdown = App(), Shutdown()
     app.task("any")(lambda: None)
     with pytest.raises(HTTPError, match="PERMISSION_DENIED"):
-        async with working(app, settings, shutdown, drain_s=1):
+        async with running_worker(app, settings, shutdown, drain_s=1):
             await until(shutdown.drain.is_set)
 
 

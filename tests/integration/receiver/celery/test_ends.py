@@ -12,7 +12,7 @@ from orbit.sdk import OrbitClient
 from receiver.embedded.access import variables_for_node
 from receiver.embedded.node import EmbeddedNode
 from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import State
+from receiver.records.quarantine import QuarantineState
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
@@ -362,14 +362,14 @@ async def test_a_body_that_has_given_up_runs_once_for_each_request_until_its_cho
     await flow.send(flow.chord("give up, break", task=once))
     calls = len(flow.given("task"))  # a body that fails in a group runs again alone
     entry = await refused_body(flow, rows)
-    assert (entry.state, entry.has_given_up, entry.message) == (State.DISCARDED, True, flow.id("task"))
+    assert (entry.state, entry.has_given_up, entry.message) == (QuarantineState.DISCARDED, True, flow.id("task"))
     chosen = [entry.delivery_id]
 
     ends.note(flow.id("task:goes on"))
     assert await retry(chosen) == set(chosen)
     entry = await refused_body(flow, rows, lambda one: not one.is_retry_requested)
     await flow.settle()
-    assert (entry.state, entry.has_given_up, entry.detail.split()[0]) == (State.DISCARDED, True, "KeyError")
+    assert (entry.state, entry.has_given_up, entry.detail.split()[0]) == (QuarantineState.DISCARDED, True, "KeyError")
     assert (len(flow.given("task")), type(await flow.value()), len(flow.given("errback"))) == (calls + 1, ValueError, 1)
     assert entry.message == repr(flow.id("task"))
     assert entry.message not in await site.manage("receiver", "quarantine", "show", entry.delivery_id)
@@ -387,7 +387,7 @@ async def test_a_body_that_a_person_gives_up_twice_fails_its_chord_once(flow, bu
     rows, _, discard = buttons
     await to_thread(flow.chord("break", task=once).apply_async)
     entry = await refused_body(flow, rows)
-    assert (entry.state, entry.message) == (State.OPEN, repr(flow.id("task")))
+    assert (entry.state, entry.message) == (QuarantineState.OPEN, repr(flow.id("task")))
     assert await discard([entry.delivery_id]) == await discard([entry.delivery_id]) == {entry.delivery_id}
     await flow.settle()
     assert (type(await flow.value()).__name__, len(flow.given("errback"))) == ("Discarded", 1)

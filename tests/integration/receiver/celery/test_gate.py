@@ -10,7 +10,7 @@ from celery import chain
 
 from receiver.app.gate import gate_of
 from receiver.celery import app_of, joining
-from receiver.outbox.revoked import Revoked
+from receiver.outbox.revoked import RevocationReader
 from receiver.testing import apply, run_tasks
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.library import engine_of
@@ -145,7 +145,7 @@ async def test_a_retry_counts_as_sent_with_its_first_task(jobs, shop, removed):
 
 
 async def test_a_plain_revocation_neither_undoes_nor_renews_a_termination(jobs, shop, receiver):
-    control, revoked = jobs.app.control, Revoked(receiver.lane(), "a" * 32)
+    control, revoked = jobs.app.control, RevocationReader(receiver.lane(), "a" * 32)
     await to_thread(control.revoke, "old", terminate=True)
     await hours_pass(shop, 4)
     for name in ("old", "first", "last", "stamped"):

@@ -20,7 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from receiver.celery import joining
-from receiver.outbox.alone import DSNConnections
+from receiver.outbox.dsn_connections import DSNConnections
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
 from tests.support.receiver.library import engine_of

@@ -9,8 +9,8 @@ from kombu.exceptions import OperationalError
 from orbit.mysql.connection.blocking import connect
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.celery.sending import outages
-from receiver.outbox.alone import DSNConnections
-from receiver.outbox.outages import Waiter, waiting
+from receiver.outbox.dsn_connections import DSNConnections
+from receiver.outbox.outages import OutageWaiter, waiting_out_outages
 
 
 def pauses_until_the_error(monkeypatch, dsn):
@@ -22,7 +22,7 @@ def pauses_until_the_error(monkeypatch, dsn):
         return len(pauses) == 3
 
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
-    with waiting(Waiter(pause)), pytest.raises(OperationalError):
+    with waiting_out_outages(OutageWaiter(pause)), pytest.raises(OperationalError):
         outages.call_with_retries(DSNConnections().send, {}, OperationalError)
     with pytest.raises(OperationalError):  # outside of a task, there is no further pause
         outages.call_with_retries(DSNConnections().send, {}, OperationalError)

@@ -11,7 +11,7 @@ from receiver.app.gate import gate_of
 from receiver.celery import app_of
 from receiver.celery.messages.conversion import PAYLOAD_VERSION
 from receiver.celery.results.waiting import WaitHint
-from receiver.outbox.revoked import Revoked
+from receiver.outbox.revoked import RevocationReader
 from receiver.records.revocations.statements import FIND_WITH_AWAITED
 from tests.support.database import admin
 from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
@@ -24,7 +24,7 @@ async def gate(site, receiver, monkeypatch):
     monkeypatch.setattr(WaitHint, "_paused_until", 0.0)
     app_of(site.app).discover()
     made = gate_of(app_of(site.app))
-    made.revoked, made.has_blocked = Revoked(receiver.lane(), QUEUE_ID), lambda: False
+    made.revoked, made.has_blocked = RevocationReader(receiver.lane(), QUEUE_ID), lambda: False
     return made
 
 

@@ -8,7 +8,7 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import App
 from receiver.outbox import progress
-from receiver.records.outbox.replayed import UNCHECKED, UNKNOWN
+from receiver.records.outbox.replayed import UNCHECKED, UNKNOWN_TO_ORBIT
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
@@ -88,9 +88,9 @@ async def test_the_tasks_of_a_result_that_was_never_acknowledged_are_sent(applic
 async def test_the_next_replay_compares_what_an_interrupted_one_has_left(application, run, first):
     await run("replay --missing", mails="1 2")
     (held,) = [row for row in (await application.rows()).values() if row["state"] == "refused"]
-    unchecked = held["reason"].replace(UNKNOWN, UNCHECKED)
+    unchecked = held["reason"].replace(UNKNOWN_TO_ORBIT, UNCHECKED)
     await application.sql("UPDATE receiver_outbox SET state = 'refused', task_id = NULL, reason = %s", unchecked)
-    assert progress.result_of(first, [("refused", unchecked, None, None, None, None)], str).state == "PENDING"
+    assert progress.build_task_result(first, [("refused", unchecked, None, None, None, None)], str).state == "PENDING"
 
     status, _ = await run("status", "replay --missing")
     assert (status.code, "replay --missing" in str(status.said)) == (1, True)

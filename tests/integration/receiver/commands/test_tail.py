@@ -11,7 +11,7 @@ import pytest
 
 from receiver.commands import tail
 from receiver.commands.tail import Tail
-from receiver.records.event_sql import INDEX
+from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.queries import Queries
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.commands import Commands
@@ -52,11 +52,11 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
 
 async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
     await receiver.sql("DROP INDEX by_time ON receiver_inbox")
-    await receiver.sql(INDEX)
+    await receiver.sql(CREATE_TIME_INDEX)
     await receiver.store().apply(an_event(1))
     queries = Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
-    assert await queries.newest(5) == [an_id(1)]
-    oldest, newest = await queries.times()
+    assert await queries.newest_ids(5) == [an_id(1)]
+    oldest, newest = await queries.time_range()
     assert oldest == newest is not None
     (row,) = await receiver.sql(
         "EXPLAIN FORMAT=TREE SELECT event_id FROM receiver_inbox WHERE consumer_name = 'a' AND queue_id = 'b'"

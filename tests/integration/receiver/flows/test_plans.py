@@ -14,8 +14,8 @@ from receiver.flows import repairs
 from receiver.handler.call import Handler
 from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import Store
-from receiver.outbox.revoked import Lookup, Revoked
-from receiver.records.access import LONG_AGO, Rows
+from receiver.outbox.revoked import RevocationLookup, RevocationReader
+from receiver.records.access import LONG_AGO, RowReader
 from receiver.records.joins import lookups
 from receiver.records.joins.states import after_join_id
 from receiver.records.outbox import blocked, claims
@@ -95,7 +95,9 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
         await flows.commit(partial(step.cancel, "cancelled"))
         async with counted(flows, reads, "round"):
             await flows.checks(lane).check_due()
-        assert await Revoked(lane, QUEUE_ID).find(Lookup("cancelled", (make_target("key", "cancelled"),), 0))
+        assert await RevocationReader(lane, QUEUE_ID).find(
+            RevocationLookup("cancelled", (make_target("key", "cancelled"),), 0)
+        )
         await flows.end(key_of(1), task_id=new_id(), retry_of=key_of(1))
         about = {"key": key_of(2), "queue_id": QUEUE_ID}
         await lane.run(partial(repairs.note_discarded_result, task_id=key_of(2), **about), budget_s=30)
@@ -133,7 +135,7 @@ async def test_the_search_for_stalled_flows_reads_no_more_than_it_asks_for(flows
     await flows.sql("ANALYZE TABLE receiver_outbox, receiver_joins, receiver_members, receiver_task_views")
     keys = [f"open-{number}" for number in range(10)]
     ids = [after_join_id(key, QUEUE_ID) for key in keys]
-    rows = Rows(flows.lane(), {"queue_id": QUEUE_ID}, budget_s=30)
+    rows = RowReader(flows.lane(), {"queue_id": QUEUE_ID}, budget_s=30)
     for statement, values, expected in (
         (lookups.OLDEST_IN_STATE, {"state": "waiting", "most": 10}, 10),
         (lookups.BY_ID, {"ids": ids}, 10),
@@ -143,11 +145,13 @@ async def test_the_search_for_stalled_flows_reads_no_more_than_it_asks_for(flows
         (lookups.HAS_ENDED, {"id": ids[0], "run": 1, "member": key_of(0)}, 0),
         (blocked.LIVE_KEYS, {"since": LONG_AGO, "most": 10}, 10),
         (blocked.LIVE_KEYS, {"since": await rows.now(), "most": 10}, 0),
-        (blocked.ANNOUNCED, {"keys": keys}, 10),
+        (blocked.READ_ANNOUNCEMENTS, {"keys": keys}, 10),
         (blocked.REQUESTS, {"keys": keys}, 10),
     ):
         reads = {}
         async with counted(flows, reads, "rows"):
             assert len(await rows.fetch(statement, **values)) == expected, statement.text
         # The key of a join has no index, so the newest joins are copied and then searched.
-        assert reads["rows"] < (3 * blocked.SEARCHED if statement is lookups.BY_KEY else 1000), statement.text
+        assert reads["rows"] < (3 * blocked.MAX_CHORDS_SEARCHED if statement is lookups.BY_KEY else 1000), (
+            statement.text
+        )

@@ -14,8 +14,8 @@ from receiver import App
 from receiver.flows.decision import failure_key
 from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
 from receiver.handler.mistakes import Mistakes
-from receiver.outbox.request import row_of
-from receiver.outbox.revoked import Lookup, Revoked
+from receiver.outbox.request import build_row
+from receiver.outbox.revoked import RevocationLookup, RevocationReader
 from receiver.records.revocations.rows import make_target
 from receiver.restore.replay import ReplayHandler
 from receiver.testing import make_event
@@ -33,7 +33,7 @@ def ending(**parts):
 
 def chord(name, size=2):
     """Return a chord whose blocked row has its name as the key."""
-    made = step_from_row(row_of(step.name, "", name, {"queue_id": QUEUE_ID}) | {"head_start_s": -(10**9)})
+    made = step_from_row(build_row(step.name, "", name, {"queue_id": QUEUE_ID}) | {"head_start_s": -(10**9)})
     return NewChord(name, made, size)
 
 
@@ -205,7 +205,9 @@ async def test_a_result_that_overtakes_the_relay_can_be_read_by_the_task_that_it
 
 
 async def is_revoked(flows, key):
-    return bool(await Revoked(flows.lane(), QUEUE_ID).find(Lookup(key, (make_target("key", key),), 0)))
+    return bool(
+        await RevocationReader(flows.lane(), QUEUE_ID).find(RevocationLookup(key, (make_target("key", key),), 0))
+    )
 
 
 def cancel(key):

@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.outbox import activity
+from receiver.outbox import poll_timer
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message
 from tests.support.receiver.relays import WAITS, written_elsewhere  # noqa: F401 - a fixture
@@ -25,9 +25,9 @@ def needs_gtids(has_gtids):
 
 @pytest.mark.usefixtures("needs_gtids", "written_elsewhere")
 async def test_a_commit_wakes_the_relay_without_any_poll_by_the_clock(application, monkeypatch):
-    monkeypatch.setattr(activity, "SHORTEST_S", 3600)
-    monkeypatch.setattr(activity, "ANNOUNCED_S", 3600)
-    monkeypatch.setattr(activity, "STANDBY_S", 3600)
+    monkeypatch.setattr(poll_timer, "MIN_PAUSE_S", 3600)
+    monkeypatch.setattr(poll_timer, "WATCHING_PAUSE_S", 3600)
+    monkeypatch.setattr(poll_timer, "STANDBY_PAUSE_S", 3600)
     async with application.receiver(), application.receiver():
         for key in ("first", "second"):
             await eventually(lambda: application.sql(WAITS), lambda rows: len(rows) == 1)

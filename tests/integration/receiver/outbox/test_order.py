@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from receiver.outbox.request import row_of
+from receiver.outbox.request import build_row
 from receiver.quarantine.notice import notice_insert_statement
 from receiver.records.outbox import claims, rows
 from receiver.records.outbox.claims import SendResult
@@ -16,14 +16,16 @@ YEAR = timedelta(days=365)
 @pytest.fixture(params=["SQLAlchemy", "text"])
 def commit(request, application, receiver):
     async def as_text(key, **options):
-        row = row_of("charge", {}, key, options)
+        row = build_row("charge", {}, key, options)
         await receiver.lane().run(lambda tx: tx.execute(notice_insert_statement(row), row), budget_s=30)
 
     return as_text if request.param == "text" else application.commit
 
 
 async def claim(application, lane, most):
-    return await lane.run(lambda tx: claims.claim(tx, "", most, own=application.queue_id, choose=True), budget_s=30)
+    return await lane.run(
+        lambda tx: claims.claim(tx, "", most, relay_queue_id=application.queue_id, record_queue=True), budget_s=30
+    )
 
 
 async def age(application, minutes):
@@ -68,7 +70,9 @@ async def test_reminders_are_only_late_if_the_relay_stops_or_passes_them_over_fo
 
     async def send_one():
         outcomes = dict.fromkeys(await claim(application, lane, 1), SendResult(RowState.SUBMITTED, task_id="1" * 32))
-        await lane.run(lambda tx: claims.settle(tx, "", outcomes, own=application.queue_id), budget_s=30)
+        await lane.run(
+            lambda tx: claims.record_outcomes(tx, "", outcomes, relay_queue_id=application.queue_id), budget_s=30
+        )
 
     await application.commit(*"abcde", delay_s=YEAR)
     await age(application, 10)

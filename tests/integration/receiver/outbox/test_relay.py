@@ -14,9 +14,9 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
-from receiver.outbox import marks, relay
+from receiver.outbox import relay, unclaimed
 from receiver.records.outbox import claims, rows
-from receiver.records.outbox.claims import HELD, SendResult
+from receiver.records.outbox.claims import LOCKED_REASON, SendResult
 from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
@@ -79,7 +79,7 @@ async def test_tasks_are_sent_once_while_a_rolled_back_savepoint_locks_the_index
         await application.commit("ahead", priority=1)
         await eventually(application.tasks, lambda found: len(found) == 4)
         found = {(row["state"], row["chosen_queue_id"], row["reason"]) for row in (await application.rows()).values()}
-        assert (found, sent) == ({("waiting", application.queue_id, HELD)}, [2, 1, 1])
+        assert (found, sent) == ({("waiting", application.queue_id, LOCKED_REASON)}, [2, 1, 1])
         await lock.aclose()
         await application.all_submitted()
     assert await application.tasks() == ["a", "ahead", "b", "c"]
@@ -97,11 +97,11 @@ async def test_a_task_whose_sending_fails_while_the_index_is_locked_is_sent_agai
     only_claims = application.receiver(ORBIT_URL=gate.url, RECEIVER_MAX_CONNECTIONS="8")
     async with gap_locked(application), only_claims:
         await eventually(application.tasks, lambda found: found == ["one"])
-    assert (gate.judge, (await application.rows())["one"]["reason"]) == (None, HELD)
+    assert (gate.judge, (await application.rows())["one"]["reason"]) == (None, LOCKED_REASON)
 
 
 async def test_higher_priorities_are_sent_first(application, gate, monkeypatch):
-    monkeypatch.setattr(relay, "BATCHES", 1)
+    monkeypatch.setattr(relay, "MAX_CONCURRENT_BATCHES", 1)
     await application.commit("old", "new")
     await application.commit("middle", priority=1)
     await application.commit("urgent", priority=9)
@@ -115,7 +115,7 @@ async def test_the_age_of_a_task_is_reported_although_others_have_overtaken_it(a
     await application.commit("old")
     await application.sql("UPDATE receiver_outbox SET created_at = SUBTIME(created_at, '1:00'), due_at = created_at")
     await application.commit("new")
-    await application.commit(*map(str, range(rows.MOST)), priority=1)
+    await application.commit(*map(str, range(rows.MAX_ROWS)), priority=1)
     assert (await rows.Outbox(receiver.lane(), application.queue_id).summary()).behind_s >= 3600
 
 
@@ -291,12 +291,14 @@ async def test_each_queue_gets_its_own_tasks_and_none_is_guessed(
 async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded_key(application, receiver):
     lane = receiver.lane()
     await application.commit("replaced", "too_late")
-    claimed = await lane.run(lambda tx: claims.claim(tx, "", 9, own=application.queue_id, choose=True), budget_s=30)
+    claimed = await lane.run(
+        lambda tx: claims.claim(tx, "", 9, relay_queue_id=application.queue_id, record_queue=True), budget_s=30
+    )
     people = rows.Outbox(lane, application.queue_id)
-    assert await people.discard(await people.keyed("replaced", "too_late")) == 2
+    assert await people.discard(await people.find_by_keys("replaced", "too_late")) == 2
     await application.commit("replaced", payload=1)
     outcomes = dict.fromkeys(claimed, SendResult(RowState.SUBMITTED, task_id="1" * 32))
-    await lane.run(lambda tx: claims.settle(tx, "", outcomes, own="0" * 32), budget_s=30)
+    await lane.run(lambda tx: claims.record_outcomes(tx, "", outcomes, relay_queue_id="0" * 32), budget_s=30)
     states = {key: row["state"] for key, row in (await application.rows()).items()}
     assert states == {"replaced": "waiting", "too_late": "submitted"}
 
@@ -359,28 +361,28 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
 
     async def poll(transaction, sent):
         due = await claims.poll(transaction, application.queue_id, sent=sent, leads=True)
-        assert [len(one) for one in due.queues.values()] == [claims.FEW] * 2
+        assert [len(one) for one in due.queues.values()] == [claims.POLL_LIMIT] * 2
         assert due.keys.isdisjoint(sent)
 
     first_rows = "SELECT operation_key FROM receiver_outbox WHERE state = 'waiting' ORDER BY operation_key LIMIT %s"
-    unmarked = [row["operation_key"] for row in await application.sql(first_rows, marks.MOST)]
+    unmarked = [row["operation_key"] for row in await application.sql(first_rows, unclaimed.MAX_UNCLAIMED_ROWS)]
 
     async def round_of_the_relay(transaction):
-        claimed = await claims.claim(transaction, "", 10, own=application.queue_id, choose=True)
+        claimed = await claims.claim(transaction, "", 10, relay_queue_id=application.queue_id, record_queue=True)
         outcomes = dict.fromkeys(claimed, SendResult(RowState.SUBMITTED, task_id="1" * 32))
-        await claims.settle(transaction, "", outcomes, own="0" * 32)
+        await claims.record_outcomes(transaction, "", outcomes, relay_queue_id="0" * 32)
 
     async def three_pages():
         pages = people.pages(RowState.SUBMITTED)
-        assert len({entry for _ in range(3) for entry in await anext(pages)}) == 3 * rows.MOST
+        assert len({entry for _ in range(3) for entry in await anext(pages)}) == 3 * rows.MAX_ROWS
         await pages.aclose()
 
     for work, most in (
         (lambda: lane.read(lambda tx: poll(tx, []), budget_s=30), 100),
-        (lambda: lane.read(lambda tx: poll(tx, unmarked), budget_s=30), 100 + marks.MOST),
+        (lambda: lane.read(lambda tx: poll(tx, unmarked), budget_s=30), 100 + unclaimed.MAX_UNCLAIMED_ROWS),
         (lambda: lane.run(round_of_the_relay, budget_s=30), 100),
-        (people.summary, 7 * rows.MOST),
-        (three_pages, 4 * rows.MOST),
+        (people.summary, 7 * rows.MAX_ROWS),
+        (three_pages, 4 * rows.MAX_ROWS),
         (lambda: people.start_of_latest(100), 300),
     ):
         before = await reads()

@@ -15,7 +15,7 @@ from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records import quarantine as table
 from receiver.records import view_sql
-from receiver.records.quarantine import State
+from receiver.records.quarantine import QuarantineState
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -40,7 +40,7 @@ def conflict(number: int, event: Event | None = None) -> RefusedEvent:
     return RefusedEvent.from_error(*facts(number, event))
 
 
-async def states(quarantine: Quarantine) -> dict[str, State]:
+async def states(quarantine: Quarantine) -> dict[str, QuarantineState]:
     return {entry.delivery_id: entry.state for entry in await quarantine.list_entries()}
 
 
@@ -52,7 +52,7 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
     for _ in range(2):
         await quarantine.keep(conflict(1))
     (entry,) = await quarantine.list_entries()
-    assert (entry.times_seen, entry.state, entry.reason) == (3, State.OPEN, Outcome.EVENT_CONFLICT)
+    assert (entry.times_seen, entry.state, entry.reason) == (3, QuarantineState.OPEN, Outcome.EVENT_CONFLICT)
     assert entry.first_seen_at < entry.last_seen_at
     assert (entry.recorded_event_id, entry.recorded_sha256) == (an_id(1), "0" * 64)
     assert await opened(receiver, consumer_name="other").list_entries() == []
@@ -66,12 +66,16 @@ async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     await quarantine.discard(an_id(2, kind="d"))
     await quarantine.keep(conflict(1))
     assert (await states(quarantine), await quarantine.open_delivery_ids()) == (
-        {an_id(1, kind="d"): State.DISCARDED},
+        {an_id(1, kind="d"): QuarantineState.DISCARDED},
         set(),
     )
     await quarantine.keep(conflict(1, an_event(1, version=2)))
     (entry,) = await quarantine.list_entries()
-    assert (entry.state, entry.times_seen, entry.event_sha256) == (State.DISCARDED, 3, an_event(1, version=2).sha256)
+    assert (entry.state, entry.times_seen, entry.event_sha256) == (
+        QuarantineState.DISCARDED,
+        3,
+        an_event(1, version=2).sha256,
+    )
     assert await quarantine.discarded_among([an_id(1), an_id(2)]) == {an_id(1)}
 
 
@@ -88,13 +92,13 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
     await receiver.sql("DELETE FROM receiver_inbox")
     await receiver.sql("DELETE FROM receiver_task_views")
     await store.apply(second)
-    assert await states(quarantine) == {entry.delivery_id: State.STORED}
+    assert await states(quarantine) == {entry.delivery_id: QuarantineState.STORED}
 
 
 async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rows, "MOST", 3)
+    monkeypatch.setattr(rows, "MAX_EVENTS", 3)
     quarantine = opened(receiver)
     for number in (1, 2, 3):
         await quarantine.keep(conflict(number))
@@ -110,13 +114,13 @@ async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
     found = {entry.delivery_id: entry for entry in await quarantine.list_entries()}
     assert found.keys() == {an_id(number, kind="d") for number in (1, 2, 4, 5)}
     new: QuarantineEntry = found[an_id(5, kind="d")]
-    assert (new.state, new.times_seen, new.event_id) == (State.OPEN, 1, an_id(5))
+    assert (new.state, new.times_seen, new.event_id) == (QuarantineState.OPEN, 1, an_id(5))
 
 
 async def test_a_full_table_is_left_alone_and_named_in_one_warning(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rows, "MOST", 1)
+    monkeypatch.setattr(rows, "MAX_EVENTS", 1)
     monkeypatch.setattr("receiver.quarantine.keeper.PAUSE_S", 3600)
     lane = receiver.lane()
     keeper = QuarantineWriter(Quarantine(lane, consumer_name=NAME, queue_id=QUEUE))
@@ -155,8 +159,8 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
     given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256", "id", "member"), "")
     given |= {"most": 1, "ids": [an_id(1, kind="d")]}
     for statement in (
-        table.AGAIN, table.COUNT, table.FINISHED, table.REUSE, table.LIST, table.READ, table.OPEN_IDS,
-        table.DISCARD, table.ACCEPTED, table.ABOUT, table.STATES, table.DISCARDED_AMONG, view_sql.LAST_EVENTS,
+        table.RECORD_REPEAT, table.COUNT, table.FIND_REUSABLE, table.REUSE, table.LIST, table.READ, table.OPEN_IDS,
+        table.DISCARD, table.SET_DIGEST, table.SEARCH, table.STATES, table.DISCARDED_AMONG, view_sql.LAST_EVENTS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
@@ -204,7 +208,10 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_
 
     await quarantine.keep(refused)
     (entry,) = await quarantine.list_entries()
-    assert (entry.is_retry_requested, entry.state) == (False, State.DISCARDED if is_discarded else State.OPEN)
+    assert (entry.is_retry_requested, entry.state) == (
+        False,
+        QuarantineState.DISCARDED if is_discarded else QuarantineState.OPEN,
+    )
     assert [found async for found in quarantine.requested_retries()] == []
 
 

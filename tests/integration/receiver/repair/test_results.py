@@ -9,7 +9,7 @@ import pytest
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import State
+from receiver.records.quarantine import QuarantineState
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.commands.test_failures import shop  # noqa: F401 - a fixture
@@ -105,7 +105,7 @@ async def test_one_of_two_receivers_tries_only_the_chosen_results_and_records_th
         await retry_results(*page.arguments, [waiting, discarded])
         await page.until_carried_out()
         entries = [await page.entry(one) for one in (waiting, discarded, other)]
-        assert [one.state for one in entries] == [State.OPEN, State.DISCARDED, State.OPEN]
+        assert [one.state for one in entries] == [QuarantineState.OPEN, QuarantineState.DISCARDED, QuarantineState.OPEN]
         assert [one.detail.split()[0] for one in entries] == ["ValueError", "ValueError", "KeyError"]
         assert entries[2].cause == (await in_orbit(shop))[other]["cause"]
 

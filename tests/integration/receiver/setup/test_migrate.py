@@ -12,7 +12,7 @@ import pytest
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
 from receiver.records import migrate as module
-from receiver.records.migrate import STEPS, MigrationRefused, Step, migrate
+from receiver.records.migrate import STEPS, MigrationRefused, MigrationStep, migrate
 from receiver.records.schema import ddl
 from receiver.setup.install import init
 from tests.support.database import admin
@@ -88,7 +88,7 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
     assert await comment(old.admin) == "Result Inbox, version 16"
 
 
-HELD: Final = Step(
+HELD: Final = MigrationStep(
     2,
     "create the table of version 2, with whether this connection has the lock",
     Statement(
@@ -112,7 +112,7 @@ async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
 async def impatient(dsn: DSN) -> None:
     """Migrate without waiting for the lock."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(module, "LOCK_S", 0)
+        patch.setattr(module, "LOCK_TIMEOUT_S", 0)
         await migrate(dsn, steps=MORE)
 
 

@@ -17,7 +17,7 @@ from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.outcome import judge
 from orbit.sdk.runner.threads import Threads
 from receiver import App
-from receiver.outbox.request import row_of
+from receiver.outbox.request import build_row
 from tests.support.checkout import ROOT
 from tests.unit.receiver.app.test_types import CONTEXT, echo, request
 
@@ -197,4 +197,4 @@ def test_with_django_the_defaults_are_a_setting_that_becomes_no_variable():
     ],
 )
 def test_the_digests_are_those_of_release_0_4_0(options, name, digest):
-    assert row_of("a", 1, "k", options)[name].startswith(digest)
+    assert build_row("a", 1, "k", options)[name].startswith(digest)

@@ -30,8 +30,8 @@ from orbit.sdk.runner.outcome import returned
 from orbit.sdk.testing import run_handler
 from orbit.sdk.usercode.results import payload_of
 from receiver import App
-from receiver.app.signatures import result_decoder, with_result
-from receiver.outbox.request import task_in
+from receiver.app.signatures import result_decoder, with_decoded_result
+from receiver.outbox.request import decode_request
 from receiver.testing import make_event
 
 CONTEXT = TaskContext(task_id="a" * 32, attempt_id="b" * 32, attempt_number=1, max_attempts=1, deadline=0.0)
@@ -49,7 +49,7 @@ def echo(kind, result=Any, **options):
 def request(task, *payload, **options):
     """Return what the task's INSERT would store."""
     values = task.statement(*payload, key="k", **options).compile().params
-    return task_in(bytes.fromhex(values["request_hex"]), "")
+    return decode_request(bytes.fromhex(values["request_hex"]), "")
 
 
 def arriving(task, *payload):
@@ -77,7 +77,7 @@ def succeeded(task, value):
     """Return what on_success gets if the task returns `value`."""
     text = returned(value, Limits()).result
     event = make_event(None if text is None else msgspec.Raw(text.encode()))
-    return with_result(lambda tx, event, result: result, task.__wrapped__)(None, event)
+    return with_decoded_result(lambda tx, event, result: result, task.__wrapped__)(None, event)
 
 
 @dataclass
@@ -506,7 +506,7 @@ def test_a_result_type_that_cannot_be_stored_or_read_is_named_once_at_the_defini
 
 
 def test_a_result_function_may_read_with_a_model_that_could_not_be_written():
-    routed = with_result(deep, echo(Any).__wrapped__)
+    routed = with_decoded_result(deep, echo(Any).__wrapped__)
     assert routed(None, make_event({"x": [1]})) == 1
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.outbox.commits import Position
+from receiver.outbox.commits import GtidPosition
 
 
 @pytest.mark.parametrize(
@@ -19,18 +19,18 @@ from receiver.outbox.commits import Position
     ],
 )
 def test_the_next_number_is_the_first_that_the_server_has_not_used(executed, number):
-    assert Position("ON", "own", executed).number == number
+    assert GtidPosition("ON", "own", executed).number == number
 
 
 @pytest.mark.parametrize(
     ("now", "follows"),
     [
-        (Position("ON", "own", "own:1-7"), True),
-        (Position("ON", "own", "other:1,own:1-5"), False),
-        (Position("ON", "other", "other:1-9,own:1-7"), False),
-        (Position("OFF_PERMISSIVE", "own", "own:1-7"), False),
-        (Position("ON", "own", "own:1"), False),
+        (GtidPosition("ON", "own", "own:1-7"), True),
+        (GtidPosition("ON", "own", "other:1,own:1-5"), False),
+        (GtidPosition("ON", "other", "other:1-9,own:1-7"), False),
+        (GtidPosition("OFF_PERMISSIVE", "own", "own:1-7"), False),
+        (GtidPosition("ON", "own", "own:1"), False),
     ],
 )
 def test_only_a_further_transaction_of_the_same_server_confirms_a_prediction(now, follows):
-    assert now.follows(Position("ON", "own", "own:1-5")) is follows
+    assert now.follows(GtidPosition("ON", "own", "own:1-5")) is follows

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from receiver.outbox.keys import DJANGO_TASK, same_arguments
+from receiver.outbox.keys import DJANGO_TASK, has_same_arguments
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 
@@ -30,4 +30,4 @@ def enqueued(argument, at):
     ],
 )
 def test_only_arguments_count(replayed, first, same):
-    assert same_arguments(replayed, first) is same
+    assert has_same_arguments(replayed, first) is same

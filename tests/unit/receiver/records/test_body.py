@@ -7,7 +7,7 @@ import hashlib
 import msgspec
 import pytest
 
-from receiver.records.body import Body, body_of, without_result
+from receiver.records.body import BodyState, classify_body, without_result
 from tests.support.wire.events import an_event
 
 EVENT = an_event(1, result=msgspec.Raw(b'{"task_id":"x","n":1.50}'), attempt_id="b" * 32)
@@ -30,14 +30,14 @@ def test_an_event_without_a_result_stays_whole() -> None:
 
 def test_a_changed_text_is_found_before_and_after() -> None:
     text = without_result(EVENT.text) or ""
-    assert body_of(EVENT.text, EVENT.sha256) is Body.WHOLE
-    assert body_of(text, EVENT.sha256) is Body.PRUNED
+    assert classify_body(EVENT.text, EVENT.sha256) is BodyState.WHOLE
+    assert classify_body(text, EVENT.sha256) is BodyState.PRUNED
     for good in (EVENT.text, text):
         for place in range(0, len(good), 7):
             changed = f"{good[:place]}{'0' if good[place] != '0' else '1'}{good[place + 1 :]}"
-            assert body_of(changed, EVENT.sha256) is Body.CHANGED, place
+            assert classify_body(changed, EVENT.sha256) is BodyState.CHANGED, place
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", "7", '{"kept_sha256":7}', "{}"])
 def test_anything_else_is_changed(text: str) -> None:
-    assert body_of(text, EVENT.sha256) is Body.CHANGED
+    assert classify_body(text, EVENT.sha256) is BodyState.CHANGED

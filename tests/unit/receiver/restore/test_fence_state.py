@@ -4,12 +4,12 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from receiver.records.fence import Reading
+from receiver.records.fence import FenceReading
 from receiver.restore.fence_state import FenceState
 
 
 def reading(level, *, run="first", number=100, paused=False):
-    return Reading(run, number, datetime.fromisoformat("2026-01-01") + timedelta(microseconds=level), paused)
+    return FenceReading(run, number, datetime.fromisoformat("2026-01-01") + timedelta(microseconds=level), paused)
 
 
 SEEN = reading(10)

@@ -16,7 +16,7 @@ from django.utils.functional import SimpleLazyObject, lazy, lazystr
 
 from orbit.protocol.json.decoding import Decoder
 from orbit.sdk.usercode.results import payload_of
-from receiver.outbox.request import row_of
+from receiver.outbox.request import build_row
 
 NOON = dt.datetime(2026, 1, 2, 12, tzinfo=dt.UTC)
 
@@ -54,7 +54,7 @@ def test_a_private_field_that_is_not_written_is_not_followed():
 def test_lazy_strings_can_be_options():
     def digest(text):
         options = {"labels": {"a": text("b")}, "concurrency_key": text("c"), "version": text("v2")}
-        return row_of(text("h"), None, text("k"), options)["request_sha256"]
+        return build_row(text("h"), None, text("k"), options)["request_sha256"]
 
     assert digest(lazystr) == digest(str)
 

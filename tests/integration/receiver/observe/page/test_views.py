@@ -40,8 +40,8 @@ from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
-from receiver.records.event_sql import OLDER, STORED
-from receiver.records.queries import Queries, Tables
+from receiver.records.event_sql import COUNT_IN_PERIOD, OLDER
+from receiver.records.queries import Queries, TableStats
 from receiver.restore.loss import LossCheck
 from receiver.restore.watch import LossWatch
 from receiver.settings import ConsumeSettings
@@ -441,7 +441,7 @@ async def test_a_period_that_was_counted_early_is_counted_again(
 ) -> None:
     visits, tables = [first, "11:00:00"], Queries.tables
 
-    async def at_next_visit(queries: Queries) -> Tables:
+    async def at_next_visit(queries: Queries) -> TableStats:
         return (await tables(queries))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
 
     monkeypatch.setattr(Queries, "tables", at_next_visit)
@@ -460,7 +460,7 @@ async def test_other_machines_need_a_token() -> None:
     assert "RECEIVER_PAGE_TOKEN: is not set, but other machines may reach 0.0.0.0:0" in process.noise[-1]
 
 
-@pytest.mark.parametrize("statement", [OLDER, STORED], ids=["list", "count"])
+@pytest.mark.parametrize("statement", [OLDER, COUNT_IN_PERIOD], ids=["list", "count"])
 async def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
     await receiver.sql(
         "INSERT INTO receiver_inbox WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 1000)"

@@ -262,7 +262,7 @@ async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
     given |= {"event_ids": ids, "task_ids": ids, "event_id": ids[0], "event": "", "event_sha256": ""}
     given |= {"all": False, "most": module.PAGE_SIZE}
     for statement, most in (
-        (event_sql.DUE_PAGE, None), (event_sql.READ, 100), (event_sql.SHORTEN, 1),
+        (event_sql.PRUNABLE_PAGE, None), (event_sql.READ, 100), (event_sql.REMOVE_RESULT, 1),
         (event_sql.LOCK, 100), (event_sql.REMOVE, 100),
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()

@@ -8,7 +8,7 @@ import pytest
 from orbit.mysql.pool import LanePool
 from receiver import first_time
 from receiver.config.retention import Retention
-from receiver.records.histories import PAGE
+from receiver.records.histories import PAGE_SIZE
 from receiver.repair import RepairRefused
 from receiver.repair.prune import receipts
 from receiver.repair.prune.retention import RetentionJob
@@ -119,11 +119,11 @@ async def test_a_long_history_is_not_read_while_it_stays(desk, settled):
     await desk.send(fail=load.s("fail", "fail"))
     async with working(desk):
         await settled(1)
-    await copy_row(desk, "receiver_receipts", "LENGTH(step) = 32", range(10 * PAGE), step="n")
+    await copy_row(desk, "receiver_receipts", "LENGTH(step) = 32", range(10 * PAGE_SIZE), step="n")
     reads = {}
     async with examined(desk.dsn, reads, "pass", (" receiver_receipts",)):
         assert await kept_after(desk, ONLY_FAILED) == ["fail"]
-    assert reads["pass"] < 6 * PAGE
+    assert reads["pass"] < 6 * PAGE_SIZE
     assert await kept_after(desk, NOTHING) == []
 
 

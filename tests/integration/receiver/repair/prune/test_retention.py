@@ -13,7 +13,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
 from receiver.config.retention import Retention
 from receiver.records import event_sql
-from receiver.records.access import Rows
+from receiver.records.access import RowReader
 from receiver.repair import RepairRefused
 from receiver.repair.prune import horizon, removal, sweep
 from receiver.repair.prune.requirements import find_unmet_requirements
@@ -123,7 +123,7 @@ async def site(variables, shop, platform_dsn):  # noqa: F811
 @pytest.fixture
 def events_read(monkeypatch):
     """The old events that passes read. A pass begins exactly where the last one has ended."""
-    fetch, read = Rows.fetch, []
+    fetch, read = RowReader.fetch, []
 
     async def counting(self, statement, **given):
         rows = await fetch(self, statement, **given)
@@ -131,7 +131,7 @@ def events_read(monkeypatch):
         return rows
 
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
-    monkeypatch.setattr(Rows, "fetch", counting)
+    monkeypatch.setattr(RowReader, "fetch", counting)
     return read
 
 

@@ -1,7 +1,7 @@
 """The keys of steps, when a task runs twice and when its message is from 0.7.0."""
 
 from receiver.celery.messages import steps
-from receiver.outbox.keys import derived_key
+from receiver.outbox.keys import derive_key
 
 
 def run(celery_id, key, message=None, *, step_ids=("next",)):
@@ -21,7 +21,7 @@ def test_the_tasks_of_a_replacement_share_only_the_step_with_the_replaced_id():
         run(name, name, task.inherited_fields({"id": name, steps.NESTING_HEADER: 1}), step_ids=("a", "link"))
         for name in ("left", "right")
     )
-    assert left.key_of("a", "celery") == right.key_of("a", "celery") == derived_key("step of first\na\ncelery\n1")
+    assert left.key_of("a", "celery") == right.key_of("a", "celery") == derive_key("step of first\na\ncelery\n1")
     assert left.key_of("link", "celery") != right.key_of("link", "celery")
 
 

@@ -11,10 +11,10 @@ from sqlalchemy import text
 
 from orbit.runtime.throttle import Throttle
 from receiver import App, outbox
-from receiver.outbox import marks, sending
+from receiver.outbox import sending, unclaimed
 from receiver.outbox.relay import Relay
 from receiver.records.outbox import claims
-from receiver.records.outbox.claims import HELD, SendResult
+from receiver.records.outbox.claims import LOCKED_REASON, SendResult
 from receiver.records.outbox.states import RowState
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401
@@ -32,7 +32,7 @@ def endless_group(monkeypatch):
                 self.is_used = True
                 super().request(key)
 
-    monkeypatch.setattr(marks, "Throttle", FirstOnly)
+    monkeypatch.setattr(unclaimed, "Throttle", FirstOnly)
 
 
 @asynccontextmanager
@@ -80,7 +80,7 @@ async def test_a_row_that_the_application_locks_is_sent_once_and_holds_up_no_oth
         gate.judge = None
         await connection.execute(outbox.task("charge", 0, key="locked"))
 
-    monkeypatch.setattr(marks, "LEASE_S", 3600)
+    monkeypatch.setattr(unclaimed, "LEASE_S", 3600)
     async with leading(application, gate), repeatable_read(application) as connection:
         gate.judge = lock
         await application.commit("locked")
@@ -101,7 +101,7 @@ async def test_only_a_locked_row_is_marked_later_and_not_one_that_is_gone(applic
     await application.sql("DELETE FROM receiver_outbox WHERE operation_key = 'gone'")
     async with repeatable_read(application) as connection:
         await connection.execute(outbox.task("charge", 0, key="locked"))
-        left = await lane.run(lambda tx: claims.settle(tx, "", outcomes, own=own), budget_s=30)
+        left = await lane.run(lambda tx: claims.record_outcomes(tx, "", outcomes, relay_queue_id=own), budget_s=30)
     assert [row.key for row in left] == ["locked"]
 
 
@@ -116,7 +116,7 @@ async def test_after_marks_have_failed_the_row_is_claimed_and_says_what_holds_it
     async with leading(application, gate), AsyncExitStack() as locks:
         gate.judge = lock
         await application.commit("held")
-        await eventually(application.rows, lambda rows: rows["held"]["reason"] == HELD)
+        await eventually(application.rows, lambda rows: rows["held"]["reason"] == LOCKED_REASON)
         await locks.aclose()
         await application.all_submitted()
     assert await application.tasks() == ["first", "held"]
@@ -152,12 +152,12 @@ async def test_a_task_goes_by_http_unless_the_own_worker_has_submitted_it(applic
         return future
 
     async def run_with_worker(relay):
-        relay.work_with(SimpleNamespace(free=1, has_backlog=False, offer=offer, leaves_to_others=lambda _: False))
+        relay.use_worker(SimpleNamespace(free=1, has_backlog=False, offer=offer, leaves_to_others=lambda _: False))
         await run(relay)
 
     run = Relay.run
     monkeypatch.setattr(Relay, "run", run_with_worker)
-    monkeypatch.setattr(sending, "OFFER_S", 0.01 if answer == "none" else 3600)
+    monkeypatch.setattr(sending, "OFFER_TIMEOUT_S", 0.01 if answer == "none" else 3600)
     async with leading(application, gate):
         task_id = (await application.rows())["first"]["task_id"]
     expected = ("1" * 32, []) if answer == "an id" else (await application.task_id("first"), ["first"])

@@ -71,7 +71,7 @@ _SHARED: Final = TaskInsert(receiver_outbox).values(
 """The part of the INSERT that all tasks share."""
 
 
-def core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
+def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
     """Return the INSERT, and remove what is no column from `row`. SQLAlchemy calls `request_hex` when it executes."""
     upsert = _clause(upsert_for(row))
     compared = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
@@ -86,9 +86,9 @@ def core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInse
 
 @cache
 def _clause(text: str) -> TextClause:
-    return TextClause(with_colons(text))
+    return TextClause(to_named_style(text))
 
 
-def with_colons(text: str) -> str:
+def to_named_style(text: str) -> str:
     """Write the driver's parameters as SQLAlchemy's."""
     return re.sub(r"%\((\w+)\)s", r":\1", text)

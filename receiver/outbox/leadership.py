@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.outbox.activity import Activity
+    from receiver.outbox.poll_timer import PollTimer
 
 SILENCE_S: Final = 2 * WAIT_S
 """After so long, the server takes the lock from a leader that is frozen or whose host is gone."""
@@ -41,14 +41,14 @@ _RELEASE: Final = sql("SELECT RELEASE_LOCK($name)")
 _VERSION: Final = sql("SELECT VERSION()")
 
 
-class Lead:
+class Leadership:
     """One relay's claim to the lead. It has a connection of its own, on which the leader also waits for commits.
 
     `session` is the server's id of that connection while it has the lock. `is_fit` says whether this relay could have a
     task started at once.
     """
 
-    def __init__(self, lanes: LanePool, queue_id: str, activity: Activity, is_fit: Callable[[], bool]) -> None:
+    def __init__(self, lanes: LanePool, queue_id: str, activity: PollTimer, is_fit: Callable[[], bool]) -> None:
         self._lanes = lanes
         self._activity = activity
         self._is_fit = is_fit
@@ -124,14 +124,14 @@ class Lead:
                 return
             await self.watch.start(lane)
             if is_new and not self.watch.is_following:
-                self._activity.note()
+                self._activity.note_activity()
         has_commit = self.watch.is_following and (is_new or await self.watch.wait(lane))
         async with _in_use(lane, allowance):
             # A busy relay may not get to a pause for long, and after SILENCE_S the server would end this session.
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
                     if has_commit:
-                        await self._activity.announce()
+                        await self._activity.notify_commit()
                     elif not self.watch.is_following:
                         await self._passing_on.wait()
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
-from receiver.outbox.activity import STANDBY_S
+from receiver.outbox.poll_timer import STANDBY_PAUSE_S
 from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence, Set
 
-    from receiver.records.outbox.claims import Due
+    from receiver.records.outbox.claims import PollResult
 
 
 class Role(Enum):
@@ -22,28 +22,28 @@ class Role(Enum):
 
     LEADER = auto()
     STANDBY = auto()
-    NOBODY_LEADS = auto()
+    NO_LEADER = auto()
 
 
-class Way(Enum):
+class Action(Enum):
     """The rows are left to the leader, sent as they were read, or claimed.
 
     A leader can first pass the lead on. Then it claims the rows, or leaves them to the next leader.
     """
 
-    LEAVE = auto()
-    UNCLAIMED = auto()
+    SKIP = auto()
+    SEND_UNCLAIMED = auto()
     CLAIM = auto()
-    PASS_ON_AND_CLAIM = auto()
-    PASS_ON_AND_LEAVE = auto()
+    RESIGN_AND_CLAIM = auto()
+    RESIGN_AND_SKIP = auto()
 
 
-class Condition(NamedTuple):
+class RelayStatus(NamedTuple):
     """What a relay knows of itself."""
 
-    is_fit: bool
+    can_start_task: bool
     """A task that it sends now can be expected to start at once."""
-    most_unclaimed: int
+    max_unclaimed: int
     """So many rows may go without a claim now."""
     has_own_work: bool
     """Its last batch was full, or its process has just written a row, which its own worker could start sooner."""
@@ -51,14 +51,14 @@ class Condition(NamedTuple):
     """The rows are all for workers with other queue names, and the next leader would get them at once."""
 
 
-def role_of(holder: int | None, session: int | None) -> Role:
+def determine_role(holder: int | None, session: int | None) -> Role:
     """Return the role of a relay whose `session` should have the lock. The poll has found it with `holder`."""
     if holder is None:
-        return Role.NOBODY_LEADS
+        return Role.NO_LEADER
     return Role.LEADER if holder == session else Role.STANDBY
 
 
-def sent_by_one(receivers: Sequence[str], own: str) -> set[str]:
+def queues_with_one_sender(receivers: Sequence[str], own: str) -> set[str]:
     """Return the values of `queue_id` whose rows only receivers of one name send. `receivers` has each name's queue.
 
     Only those rows can do without a claim: Orbit knows a key for each application, and another name may have another
@@ -69,7 +69,7 @@ def sent_by_one(receivers: Sequence[str], own: str) -> set[str]:
     return {own, NO_QUEUE} if len(receivers) == 1 else {own}
 
 
-class Chooser:
+class DispatchPolicy:
     """Chooses for one relay. It remembers which rows it has left to the leader."""
 
     def __init__(self) -> None:
@@ -77,33 +77,33 @@ class Chooser:
         self._look_at = self._pass_on_at = 0.0
         self._handed_over: Set[str] = frozenset()
 
-    def choose(self, due: Due, role: Role, condition: Condition, now: float) -> Way:
-        """Return the way for the due rows. UNCLAIMED only holds for rows that are `sent_by_one`."""
+    def choose(self, due: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
+        """Return the way for the due rows. UNCLAIMED only holds for rows that are `queues_with_one_sender`."""
         is_handed_over = not self._handed_over.isdisjoint(due.keys)
         if role is Role.STANDBY:
             is_overdue = self._has_leader_left_one(due.keys, now)
-            is_own = condition.has_own_work and not is_handed_over
-            return Way.CLAIM if due.keys and (is_overdue or is_own) else Way.LEAVE
+            is_own = status.has_own_work and not is_handed_over
+            return Action.CLAIM if due.keys and (is_overdue or is_own) else Action.SKIP
         if not due.keys:
-            return Way.LEAVE
-        if role is Role.NOBODY_LEADS:
-            return Way.CLAIM
-        if condition.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
+            return Action.SKIP
+        if role is Role.NO_LEADER:
+            return Action.CLAIM
+        if status.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
             self._handed_over = due.keys
-            return Way.PASS_ON_AND_LEAVE
-        if not condition.is_fit:
+            return Action.RESIGN_AND_SKIP
+        if not status.can_start_task:
             return self._choose_while_unfit(now)
-        return Way.UNCLAIMED if due.is_whole and len(due.keys) <= condition.most_unclaimed else Way.CLAIM
+        return Action.SEND_UNCLAIMED if due.is_whole and len(due.keys) <= status.max_unclaimed else Action.CLAIM
 
-    def _choose_while_unfit(self, now: float) -> Way:
+    def _choose_while_unfit(self, now: float) -> Action:
         if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
-            return Way.CLAIM
-        self._pass_on_at = now + STANDBY_S
-        return Way.PASS_ON_AND_CLAIM
+            return Action.CLAIM
+        self._pass_on_at = now + STANDBY_PAUSE_S
+        return Action.RESIGN_AND_CLAIM
 
     def _has_leader_left_one(self, keys: Set[str], now: float) -> bool:
         """A leader that works marks each row within STANDBY_S."""
         if now < self._look_at:
             return False
-        before, self._left, self._look_at = self._left, keys, now + STANDBY_S
+        before, self._left, self._look_at = self._left, keys, now + STANDBY_PAUSE_S
         return not before.isdisjoint(keys)

@@ -15,9 +15,9 @@ from orbit.runtime.settings import Environment
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.config.names import DSN_VARIABLE
-from receiver.outbox.activity import note_write
-from receiver.outbox.connections import ANSWER_S, LOCK_S, OwnConnections
-from receiver.records.outbox.inserts import Write, insert_for, outbox_advice
+from receiver.outbox.connections import ANSWER_TIMEOUT_S, LOCK_TIMEOUT_S, OwnConnections
+from receiver.outbox.poll_timer import note_write
+from receiver.records.outbox.inserts import CompanionWrite, insert_for, outbox_advice
 
 
 class DSNConnections(OwnConnections):
@@ -30,7 +30,7 @@ class DSNConnections(OwnConnections):
     def __init__(self, variables: Mapping[str, str] = os.environ) -> None:
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
-    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
+    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
         """Like `commit`, but raises `failure` after any error of the database."""
         try:
             self.commit(row, before)
@@ -41,9 +41,9 @@ class DSNConnections(OwnConnections):
 
     def _connect(self) -> Any:
         dsn = DSN.parse(self.database, source=DSN_VARIABLE)
-        return _open(dsn, autocommit=True, lock_s=LOCK_S, answer_s=ANSWER_S)
+        return _open(dsn, autocommit=True, lock_s=LOCK_TIMEOUT_S, answer_s=ANSWER_TIMEOUT_S)
 
-    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[Write]) -> None:
+    def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite]) -> None:
         with connection.cursor() as cursor:
             for sql, values in before:
                 cursor.execute(sql, values)

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
 from receiver.records import state
-from receiver.records.state import OWNER
+from receiver.records.state import SHARED_OWNER
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.transaction import Transaction
 
-MOST: Final = 1000
+MAX_KEYS: Final = 1000
 """The note holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
 
 _NAME: Final = "changed_tasks"
@@ -36,23 +36,23 @@ def warn(keys: Sequence[str]) -> None:
         )
 
 
-async def note(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
+async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
     """Add keys. Without the table, only the log has them, and the receiver's start has warned of that."""
-    if keys and await state.obstacle(transaction) is None:
+    if keys and await state.find_obstacle(transaction) is None:
         before = (await state.setdefault(transaction, _scope(queue_id), _NAME, "")).split()
-        await state.write(transaction, _scope(queue_id), _NAME, " ".join([*dict.fromkeys([*before, *keys])][:MOST]))
+        await state.write(transaction, _scope(queue_id), _NAME, " ".join([*dict.fromkeys([*before, *keys])][:MAX_KEYS]))
 
 
-async def read(transaction: Transaction, queue_id: str, *, lock: bool = False) -> list[str]:
+async def read_keys(transaction: Transaction, queue_id: str, *, lock: bool = False) -> list[str]:
     """Return the keys, the oldest first."""
     return (await state.read(transaction, _scope(queue_id), _NAME, lock=lock) or "").split()
 
 
-async def forget(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
+async def remove_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
     """Remove these keys, and keep those that were added meanwhile."""
-    left = [key for key in await read(transaction, queue_id, lock=True) if key not in keys]
+    left = [key for key in await read_keys(transaction, queue_id, lock=True) if key not in keys]
     await state.write(transaction, _scope(queue_id), _NAME, " ".join(left))
 
 
 def _scope(queue_id: str) -> dict[str, str]:
-    return {"consumer_name": OWNER, "queue_id": queue_id}  # all receivers of a queue share the outbox
+    return {"consumer_name": SHARED_OWNER, "queue_id": queue_id}  # all receivers of a queue share the outbox

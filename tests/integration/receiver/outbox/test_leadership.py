@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from receiver.outbox import ways
-from receiver.outbox.relay import BATCHES, Relay
+from receiver.outbox import dispatch
+from receiver.outbox.relay import MAX_CONCURRENT_BATCHES, Relay
 from tests.support.database import admin
 from tests.support.database.reused import install
 from tests.support.database.servers import new_receiver
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("written_elsewhere")
 @pytest.fixture
 def patient(monkeypatch):
     """No relay takes rows from a leader, however slow the machine is."""
-    monkeypatch.setattr(ways, "STANDBY_S", 3600)
+    monkeypatch.setattr(dispatch, "STANDBY_PAUSE_S", 3600)
 
 
 async def one_leads_and_sends_each_row_once(application, node, gate):
@@ -66,7 +66,7 @@ async def test_a_leader_that_cannot_have_a_task_started_passes_the_lead_on(appli
         return 503
 
     async def run_with_full_worker(relay):
-        relay.work_with(SimpleNamespace(free=0, has_backlog=False, leaves_to_others=lambda _: False))
+        relay.use_worker(SimpleNamespace(free=0, has_backlog=False, leaves_to_others=lambda _: False))
         await run(relay)
 
     async def run_after_first_row(relay):
@@ -149,7 +149,7 @@ async def test_a_leader_that_gets_to_no_pause_keeps_its_session(application, gat
     goes_on, gate.judge = asyncio.Event(), hold
     async with application.receiver(ORBIT_URL=gate.url):
         first = await leader(application)
-        for number in range(BATCHES):
+        for number in range(MAX_CONCURRENT_BATCHES):
             await application.commit(f"held-{number}")
             await until(lambda: len(gate.sent) > number)  # noqa: B023 - it is called at once
         for _ in range(2):  # the first of these commits may still end a pause

@@ -16,22 +16,22 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from typing import TypeAlias
 
-    from receiver.records.outbox.claims import Claimed, SendResult
+    from receiver.records.outbox.claims import DueTask, SendResult
 
-    Settle: TypeAlias = Callable[[str, Mapping[Claimed, SendResult]], Awaitable[Collection[Claimed] | None]]
+    Settle: TypeAlias = Callable[[str, Mapping[DueTask, SendResult]], Awaitable[Collection[DueTask] | None]]
     """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""
 
-MOST: Final = 128
+MAX_UNCLAIMED_ROWS: Final = 128
 """Each poll names these rows and reads past them. Beyond this number, claims are cheaper."""
 
 
-class Marks:
+class UnclaimedRows:
     """Use it in one event loop, and `close` it."""
 
     def __init__(self, settle: Settle) -> None:
         self._settle = settle
-        self._sent_at: dict[tuple[str, Claimed], float] = {}
-        self._due: dict[str, dict[Claimed, SendResult]] = {}
+        self._sent_at: dict[tuple[str, DueTask], float] = {}
+        self._due: dict[str, dict[DueTask, SendResult]] = {}
         """The outcomes that wait for the next group, by the column `queue_id`."""
         self._throttle = Throttle(self._begin)
         self._writing: set[asyncio.Task[None]] = set()
@@ -46,13 +46,13 @@ class Marks:
     @property
     def room(self) -> int:
         """How many more rows may be sent without a claim."""
-        return MOST - len(self._sent_at)
+        return MAX_UNCLAIMED_ROWS - len(self._sent_at)
 
-    def expect(self, queue_id: str, rows: Iterable[Claimed]) -> None:
+    def expect(self, queue_id: str, rows: Iterable[DueTask]) -> None:
         """Remember rows that are about to be sent."""
         self._sent_at |= {(queue_id, row): time.monotonic() for row in rows}
 
-    def add(self, queue_id: str, outcomes: Mapping[Claimed, SendResult]) -> None:
+    def add(self, queue_id: str, outcomes: Mapping[DueTask, SendResult]) -> None:
         """Have the outcomes of expected rows recorded, at once or with the next group."""
         self._due.setdefault(queue_id, {}).update(outcomes)
         self._throttle.request(queue_id)
@@ -79,7 +79,7 @@ class Marks:
 
     async def _write(self, queue_id: str) -> None:
         """A row that the application has locked is tried with the next groups, for as long as a claim would last."""
-        again: dict[Claimed, SendResult] = {}
+        again: dict[DueTask, SendResult] = {}
         async with self._turn:
             if not (outcomes := self._due.pop(queue_id, None)):
                 return

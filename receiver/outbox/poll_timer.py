@@ -23,14 +23,14 @@ from orbit.runtime.throttle import GROUP_S
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-SHORTEST_S: Final = 0.003
-LONGEST_S: Final = 0.8
-GAP_S: Final = 0.03
+MIN_PAUSE_S: Final = 0.003
+MAX_PAUSE_S: Final = 0.8
+DEBOUNCE_S: Final = 0.03
 """The next wait for a COMMIT begins so long after a poll, so that a busy server makes no relay spin."""
-UNDER_LOAD_S: Final = 0.25
-STANDBY_S: Final = 2 * GROUP_S
+BACKLOG_PAUSE_S: Final = 0.25
+STANDBY_PAUSE_S: Final = 2 * GROUP_S
 """The pause while another relay leads. That one marks a row within half of this time."""
-ANNOUNCED_S: Final = 5.0
+WATCHING_PAUSE_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
 _ASK_WORKER_S: Final = 0.02
@@ -45,15 +45,15 @@ def note_write() -> None:
             listener()
 
 
-class Activity:
+class PollTimer:
     """The pauses of one relay."""
 
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
         """Whether tasks wait for the worker of this process."""
-        self.stands_by = False
+        self.is_standby = False
         """Whether another relay leads."""
-        self._load = Load(UNDER_LOAD_S)
+        self._load = Load(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         self._announcement: asyncio.Future[None] | None = None
@@ -69,7 +69,7 @@ class Activity:
         self._missed = False
         """Whether the last rows were found without an announcement."""
 
-    def note(self) -> None:
+    def note_activity(self) -> None:
         """Learn that this process has written a row. This makes the pauses short again, also the current one."""
         self._written_at = time.monotonic()
         self._changed.set()
@@ -77,14 +77,14 @@ class Activity:
     @property
     def has_just_written(self) -> bool:
         """Whether this process may have a new row, which its own worker could start sooner than the leader's."""
-        return time.monotonic() - self._written_at < STANDBY_S
+        return time.monotonic() - self._written_at < STANDBY_PAUSE_S
 
-    def found(self) -> None:
+    def note_rows_found(self) -> None:
         """Learn that a poll has found rows, and that they are being sent."""
         self._found_at, self._missed = time.monotonic(), self._by_clock
         self._has_found = True
 
-    async def announce(self) -> None:
+    async def notify_commit(self) -> None:
         """Ask for a poll, because something was committed, and return when another may follow. Safe to cancel."""
         self._announcing = self._has_news = True
         self._announcement = asyncio.get_running_loop().create_future()
@@ -93,16 +93,16 @@ class Activity:
 
     @property
     def holds_watch(self) -> bool:
-        """Whether `announce` has not returned yet, so that no wait for a COMMIT is under way."""
+        """Whether `notify_commit` has not returned yet, so that no wait for a COMMIT is under way."""
         return self._announcement is not None
 
     def release_watch(self) -> None:
-        """Let `announce` return now."""
+        """Let `notify_commit` return now."""
         if self._announcement is not None:
             self._announcement.set_result(None)
             self._announcement = None
 
-    def doubt(self) -> None:
+    def note_watch_stopped(self) -> None:
         """Expect no more announcements."""
         self._announcing = False
         self._changed.set()
@@ -110,7 +110,7 @@ class Activity:
     @contextmanager
     def listening(self) -> Iterator[None]:
         """Within this context, each call of `note_write` makes the pauses short again."""
-        listener = partial(asyncio.get_running_loop().call_soon_threadsafe, self.note)
+        listener = partial(asyncio.get_running_loop().call_soon_threadsafe, self.note_activity)
         _listeners.add(listener)
         try:
             yield
@@ -153,21 +153,21 @@ class Activity:
     def _gap_s(self, begun: float) -> float:
         """The commits of the gap then cause one poll together."""
         if self._missed:  # far shorter than the pause by the clock, so that an announcement can find the next row
-            return min(GAP_S, _quarter(begun - max(self._found_at, self._written_at)) / 4)
+            return min(DEBOUNCE_S, _quarter(begun - max(self._found_at, self._written_at)) / 4)
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        gap_s = GAP_S if self._found_at else LONGEST_S
+        gap_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
         is_write_found = self._written_at < self._found_at
         return gap_s if is_write_found else min(gap_s, _quarter(begun - self._written_at))
 
     def _pause_s(self, begun: float) -> float:
         if self._has_news:
             return 0.0
-        if self.stands_by and not self.has_just_written:
-            return STANDBY_S
+        if self.is_standby and not self.has_just_written:
+            return STANDBY_PAUSE_S
         if self._announcing and not self._missed:
-            return ANNOUNCED_S
+            return WATCHING_PAUSE_S
         return _quarter(begun - max(self._found_at, self._written_at))
 
 
 def _quarter(silence_s: float) -> float:
-    return max(SHORTEST_S, min(LONGEST_S, silence_s / 4))
+    return max(MIN_PAUSE_S, min(MAX_PAUSE_S, silence_s / 4))
