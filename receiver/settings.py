@@ -94,7 +94,7 @@ class ConsumeSettings(Settings):
     """The settings of `consume`."""
 
     subscription_id: str
-    """Empty if it is not configured, until `subscribe.located` has asked Orbit."""
+    """Empty if it is not configured, until `subscribe.with_subscription` has asked Orbit."""
     handler: OnResult | None = None
     handler_name: str = ""
     """`package.module:name` of the handler, or UNNAMED. It is empty without a handler."""

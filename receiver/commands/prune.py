@@ -217,7 +217,7 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
     async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
         joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
-        await LeftoverCleanup(client, lane, commit).date_bodies()
+        await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=before, failed=before))
             # This command deletes the outbox's row of a failed member while Orbit can still retry that.

@@ -52,7 +52,7 @@ async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn)
     calls = {
         "storing": lambda: quarantine.discarded_among(ids[:10]),
         "replay and loss check": lambda: read_exemptions(lane, settings.scope, ["earlier"], ids),
-        "metrics and early retries": quarantine.open_ids,
+        "metrics and early retries": quarantine.open_delivery_ids,
         "page": lambda: quarantine.list_open(20),
         "search": lambda: quarantine.search(ids[0], "order-1"),
         "list": quarantine.list_entries,
