@@ -8,7 +8,7 @@ PERMISSION_DENIED.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
@@ -16,6 +16,7 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.protocol.json.values import Secret
 from orbit.server.records import audit, credentials, queues
 from orbit.server.services import embedded
+from orbit.server.services.caller import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,18 +24,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.reads import GroupedReads
-
-
-@dataclass(frozen=True, slots=True)
-class Caller:
-    """An authenticated credential. `on_behalf_of` is the person for whom it claims to act, for the audit alone."""
-
-    credential_id: str
-    application_id: str
-    namespace_id: str
-    queue_id: str
-    permissions: frozenset[str]
-    on_behalf_of: str | None = None
 
 
 _SUCCESSORS_MAX: Final = 16

@@ -10,7 +10,7 @@ from orbit.server.records import audit as sql
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def note(

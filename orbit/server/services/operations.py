@@ -23,7 +23,7 @@ from orbit.server.records import operations as sql
 if TYPE_CHECKING:
     from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 _TRIES: Final = 3
 

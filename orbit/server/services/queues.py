@@ -28,7 +28,7 @@ from orbit.server.wake import queue_key
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def list_queues(platform: Platform, caller: Caller) -> QueuePage:

@@ -23,7 +23,7 @@ from orbit.server.services.retention import Place, Retention
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def status(platform: Platform, caller: Caller, queue_id: str) -> RemovalStatus:

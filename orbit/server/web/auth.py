@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit.protocol.json.values import Secret
-from orbit.server.services.access import Caller, authenticate
+from orbit.server.services.access import authenticate
+from orbit.server.services.caller import Caller
 
 if TYPE_CHECKING:
     from starlette.datastructures import Headers

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.delays import Delay
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 BUDGET_S = 10.0
 

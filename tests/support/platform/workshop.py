@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Hello
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
     from orbit.server.services.workers.assignments import Claimed
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
     from orbit.server.services.workers.situation import Situation
 
 

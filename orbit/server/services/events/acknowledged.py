@@ -19,7 +19,7 @@ from orbit.server.services.access import not_found, reach
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 PAGE: Final = 5000
 SETTLED: Final = timedelta(seconds=25)

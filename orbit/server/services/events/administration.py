@@ -18,7 +18,8 @@ from orbit.protocol.json.values import format_time
 from orbit.server.decide import delivery as decide
 from orbit.server.records import deliveries as sql
 from orbit.server.services import audit
-from orbit.server.services.access import Caller, not_found, reach
+from orbit.server.services.access import not_found, reach
+from orbit.server.services.caller import Caller
 from orbit.server.services.events.subscriptions import load
 from orbit.server.services.operations import Operation, once
 from orbit.server.services.responses import page_of

@@ -28,7 +28,7 @@ from orbit.server.decide import delivery as decide
 from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
 from orbit.server.decide.delivery import Delayed, Facts, Phase, Ruling, Step
 from orbit.server.records import deliveries as sql
-from orbit.server.services.access import Caller
+from orbit.server.services.caller import Caller
 from orbit.server.services.events.subscriptions import load
 from orbit.server.wake import subscription_key, window_key
 

@@ -20,7 +20,7 @@ from orbit.server.wake import subscription_key
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 PAGE: Final = 1_000
 """One request looks at so many waiting deliveries, so that its transaction is short however many there are."""

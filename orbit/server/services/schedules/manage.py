@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from orbit.protocol.json.strict import Value
     from orbit.protocol.trace import TraceContext
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 Row = dict[str, Any]
 S = TypeVar("S", bound=ScheduleSummary)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.decide.task import Change
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
     from orbit.server.services.workers.endings import Row
 
 

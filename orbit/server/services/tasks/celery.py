@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 TASKS_MOST: Final = 50
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.tasks import SubmitTask, Task
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def compare(

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.causes import TaskCauses
     from orbit.protocol.http.due import DueTasks
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC).replace(tzinfo=None)
 _MICROSECOND: Final = timedelta(microseconds=1)

@@ -13,7 +13,8 @@ from orbit.protocol.http.tasks import OVER, Task, TaskOutline, TaskRetryPolicy, 
 from orbit.protocol.json.values import format_time
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
-from orbit.server.services.access import Caller, not_found, reach
+from orbit.server.services.access import not_found, reach
+from orbit.server.services.caller import Caller
 from orbit.server.services.responses import fitting, named, shown
 from orbit.server.wake import task_key
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.protocol.trace import TraceContext
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 @dataclass(frozen=True, slots=True)

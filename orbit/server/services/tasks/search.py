@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import SearchTasks, TaskFigures
     from orbit.protocol.http.tasks import TaskSummary
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 ARGUMENTS_LENGTH: Final = 200
 _EARLIEST: Final = datetime.fromisoformat("1970-01-01")

@@ -13,7 +13,8 @@ from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_ids
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
-from orbit.server.services.access import Caller, check_queue
+from orbit.server.services.access import check_queue
+from orbit.server.services.caller import Caller
 from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
 from orbit.server.services.workers import claim_step, new_tasks
 

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
-    from orbit.server.services.workers.instances import Session
     from orbit.server.services.workers.key_search import Held
+    from orbit.server.services.workers.session import Session
 
 
 class Next(StrEnum):

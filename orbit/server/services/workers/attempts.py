@@ -23,7 +23,7 @@ from orbit.server.services.workers.ruling import CommandRequest
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 _DUPLICATE_KEY = 1062
 CLAIM_PATIENCE_S = 0.5

@@ -21,7 +21,7 @@ from orbit.server.services.workers.situation import situation_of
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
     from orbit.server.services.workers.situation import Situation
 
 _log = get_logger(__name__)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit.server.decide.backlog import Backlog, Kind, Shortlist
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
     from orbit.server.services.workers.situation import Situation
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.worker.frames import Description
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 
 async def store(platform: Platform, session: Session, description: Description) -> bool:

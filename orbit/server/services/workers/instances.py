@@ -12,61 +12,30 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, cast
 
 from orbit.mysql.errors import DuplicateKey
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
-from orbit.protocol.worker.frames import Capability, Capacity, Description, Hello, Welcome
+from orbit.protocol.worker.frames import Capacity, Hello, Welcome
 from orbit.server.decide import queue_names
-from orbit.server.decide.backlog import Backlog, KeyWalk
+from orbit.server.decide.backlog import Backlog
 from orbit.server.records import instances as sql
-from orbit.server.services.access import Caller, check_queue, succeeds
+from orbit.server.services.access import check_queue, succeeds
+from orbit.server.services.caller import Caller
 from orbit.server.services.workers import descriptions
+from orbit.server.services.workers.session import Session
 from orbit.server.wake import instance_key
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
-    from orbit.protocol.json.values import Secret
     from orbit.server.decide.backlog import Kind
     from orbit.server.platform import Platform
 
 
 class _Raced(Exception):
     """Another hello created the instance between the SELECT and the INSERT."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Session:
-    """One session of an instance, for one connection.
-
-    The first capacity sets `groups` and `kinds_by_name`. `paused_names` is the queue's column as it was last read, and
-    `backlog` is replaced when one of these three changes. `unstored` is the description until the database has it.
-    Before the migration, each capacity tries again. Workers with the same `registration` can run the same tasks.
-    """
-
-    instance_id: str
-    revision: int
-    queue_id: str
-    capacity_max: int
-    capabilities: tuple[Capability, ...]
-    concurrency_keys: bool
-    cancellation_notifications: bool
-    registration: str
-    secret: Secret = field(repr=False)
-    backlog: Backlog = field(repr=False, compare=False)
-    key_walk: KeyWalk = field(default_factory=KeyWalk, compare=False)
-    groups: tuple[int, ...] = field(default=(), compare=False)
-    kinds_by_name: queue_names.KindsByName = field(default_factory=dict, repr=False, compare=False)
-    paused_names: str | None = field(default=None, compare=False)
-    unstored: Description | None = field(default=None, repr=False, compare=False)
-
-    def lease_secret(self, attempt_id: str) -> Secret:
-        """Calculate the secret of an attempt. The database only has its digest, so this is done again in each
-        session."""
-        return self.secret.derive(f"lease {attempt_id}")
 
 
 async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Session, Welcome]:

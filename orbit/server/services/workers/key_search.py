@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Answer, BoundStatement, Transaction
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 PAGE: Final = 64
 PAGES: Final = 8

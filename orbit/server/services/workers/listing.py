@@ -17,7 +17,7 @@ from orbit.server.services.responses import fitting, named, shown
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def list_workers(platform: Platform, caller: Caller) -> WorkerList:

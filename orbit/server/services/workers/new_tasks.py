@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
     from orbit.server.services.workers.claim_step import Claim
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 WaitingWorker: TypeAlias = "Waiter[Session, Claimed]"
 

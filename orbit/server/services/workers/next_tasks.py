@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.server.records.ledger import Ledger
     from orbit.server.services.workers.assignments import Leased
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 
 async def start(ledger: Ledger, limits: Limits, session: Session, leased: Leased, message_id: str) -> NextTask | None:

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import TaskRow
-    from orbit.server.services.workers.instances import Session
     from orbit.server.services.workers.key_search import Held
+    from orbit.server.services.workers.session import Session
 
 
 async def take(tx: Transaction, limits: Limits, queue_id: str, rows: Sequence[TaskRow]) -> dict[str, Permit]:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 Send: TypeAlias = "Callable[[BoundStatement], Awaitable[list[Answer]]]"
 

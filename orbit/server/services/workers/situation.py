@@ -15,7 +15,7 @@ from orbit.server.services.workers.instances import fenced, follow_pause
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.session import Session
 
 
 class Situation(NamedTuple):

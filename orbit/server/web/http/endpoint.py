@@ -24,7 +24,8 @@ from orbit.protocol.http.tasks import to_json
 from orbit.protocol.json.values import new_id, parse_id, parse_key, parse_name
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
-from orbit.server.services.access import Caller, require
+from orbit.server.services.access import require
+from orbit.server.services.caller import Caller
 from orbit.server.web import documents
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import error_response, json_response, refusal

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.frames import Delivery, Hello, Proof
     from orbit.protocol.session.machine import Requested
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
     from orbit.server.web.sessions.service import Push, Reply
 
 DELIVER: Final = "event.deliver"

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.protocol.session.vocabulary import Body, Vocabulary
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 OUTCOME_UNKNOWN: Final = "the outcome is unknown, because the database did not confirm it; send the same content again"
 NOT_DONE: Final = "the database is not available; nothing was changed, so send it again"

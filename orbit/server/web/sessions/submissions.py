@@ -17,7 +17,7 @@ from orbit.server.web import documents
 if TYPE_CHECKING:
     from orbit.protocol.worker.submission import Submit
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.services.caller import Caller
 
 
 async def submit_own(platform: Platform, caller: Caller, request: Submit, asker: new_tasks.Asker) -> Submitted:

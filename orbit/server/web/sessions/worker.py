@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.frames import Hello, Welcome
     from orbit.protocol.worker.next_task import NextTask
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
-    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.caller import Caller
+    from orbit.server.services.workers.session import Session
     from orbit.server.services.workers.situation import Situation
     from orbit.server.web.sessions.service import Push, Reply
 

@@ -10,7 +10,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
-from orbit.server.services.access import Caller
+from orbit.server.services.caller import Caller
 from orbit.server.services.operations import Operation, receipts
 from orbit.server.services.tasks.submit import HALF
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
