@@ -31,7 +31,7 @@ pytest_plugins = (
     "tests.support.platform.spans",  # spans
     "tests.support.processes.sandbox_runs",  # runs
     "tests.support.promises",
-    "tests.support.receiver.bench",  # receiver
+    "tests.support.receiver.fixtures.database",  # receiver
 )
 
 _WAY = pytest.StashKey[str]()

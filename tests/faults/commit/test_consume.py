@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

@@ -13,8 +13,8 @@ from tests.support.database.held_flush import BINARY_LOG, held_flush
 from tests.support.database.servers import in_thread, new_receiver
 from tests.support.database.stalls import waiting_for_a_replica
 from tests.support.platform.nodes import running_node
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,

@@ -15,8 +15,8 @@ from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, unconfirme
 from receiver.inbox.outcome import Applied
 from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.naive import LookingStore
+from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.stores.querying_store import LookingStore
 from tests.support.timeouts import timing_out, timing_out_if_silent
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy.common.faults import (

@@ -1,7 +1,7 @@
 import pytest
 
 from tests.support.database.admin import named_rows as sql
-from tests.support.receiver.process import cancelled_task, receiver_variables, subscribe, until_deliveries
+from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe, until_deliveries
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from tests.support.database.group import group
 from tests.support.database.servers import in_thread
 from tests.support.failover.front import Front
 from tests.support.processes.waiting import is_alive, until
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.process import message
 
 pytestmark = pytest.mark.long
 

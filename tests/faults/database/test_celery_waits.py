@@ -8,7 +8,7 @@ import pytest
 from tests.support.database.admin import session, sql
 from tests.support.django_celery.site import PACKAGE, Site, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.process import message
 from toxiproxy import CutAfterStatement, DropCommitOk, End, MySQLProxy
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.database.servers import new_receiver
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

@@ -8,9 +8,9 @@ import httpx
 import pytest
 
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import gated_jobs
-from tests.support.receiver.embedded import Embedded, node_of
-from tests.support.receiver.process import message
+from tests.support.receiver.apps import gated_jobs
+from tests.support.receiver.fixtures.embedded import Embedded, node_of
+from tests.support.receiver.fixtures.process import message
 
 OUTAGE_S = 60
 WATCHDOG_S = 20

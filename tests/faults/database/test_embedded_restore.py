@@ -18,10 +18,10 @@ from tests.integration.docs.host import debian_program
 from tests.support.database import admin
 from tests.support.database.dump import dump, load_table
 from tests.support.processes.waiting import eventually, wait_until_gone
-from tests.support.receiver import credits as shop
-from tests.support.receiver.embedded import Embedded, embedded, node_of, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.apps import wallet_jobs as shop
+from tests.support.receiver.fixtures.embedded import Embedded, embedded, node_of, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 pytestmark = pytest.mark.long
 

@@ -15,13 +15,22 @@ from tests.support.database import admin
 from tests.support.database.dump import dump, load_table, restore
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business, restoring
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, cancelled_task, deliveries, message
-from tests.support.receiver.restoring import BACK, HANDLER, eager, hasty, orders, problems, traffic
+from tests.support.receiver.fixtures import restores
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, cancelled_task, deliveries, message
+from tests.support.receiver.fixtures.restores import (
+    BACK,
+    HANDLER,
+    orders,
+    probing_consumer,
+    problems,
+    quick_consumer,
+    traffic,
+)
+from tests.support.receiver.handlers import shop_handler
 
 FENCE = "0_receiver_fence"
-CREDIT = {"RECEIVER_HANDLER": f"{business.__name__}:credit", "RECEIVER_AUTO_REPLAY": "1"}
+CREDIT = {"RECEIVER_HANDLER": f"{shop_handler.__name__}:credit", "RECEIVER_AUTO_REPLAY": "1"}
 PAUSED = message("database unavailable")
 
 
@@ -42,14 +51,14 @@ async def assert_each_once(receiver, tasks):
 
 @pytest.fixture
 async def shop(receiver):
-    for statement in (business.TABLE, *business.ACCOUNTS):
+    for statement in (shop_handler.TABLE, *shop_handler.ACCOUNTS):
         await receiver.sql(statement)
     return receiver.dsns.admin
 
 
 async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, variables, results, api):
     variables = variables | CREDIT
-    async with eager(variables) as process:
+    async with probing_consumer(variables) as process:
         tasks = await results(1)
         earlier = await backup(shop)
         tasks += await results(2)
@@ -58,7 +67,7 @@ async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, va
             await asyncio.to_thread(load_table, shop, table, rows)
             tasks.append(await cancelled_task(api))
             await process.logged(PAUSED)
-        await receiver.sql(business.ACCOUNTS[2])
+        await receiver.sql(shop_handler.ACCOUNTS[2])
         said = await eventually(lambda: problems(variables), lambda said: "has paused" in said)
         assert said.endswith("receiver replay --missing")
         assert (len(await orders(shop)), len(await receiver.inbox())) == (1, 1)
@@ -80,7 +89,7 @@ async def test_a_storing_transaction_notices_it_by_itself_and_a_start_ends_the_p
         tasks = [await cancelled_task(api)]
         await process.logged(PAUSED)
         assert await orders(shop) == {}
-    async with hasty(variables):
+    async with quick_consumer(variables):
         await results(0)
     await assert_each_once(receiver, tasks)
 
@@ -100,7 +109,7 @@ async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop,
         options += ("--no-create-info", "--add-drop-trigger")
     trigger = b""
     if mysql.way == "seekdb":  # mysqldump fails at a trigger there
-        options, trigger = (*options, "--skip-triggers"), business.ACCOUNTS[2].encode()
+        options, trigger = (*options, "--skip-triggers"), shop_handler.ACCOUNTS[2].encode()
     variables = variables | CREDIT
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
@@ -122,7 +131,7 @@ async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop,
 @pytest.mark.long
 async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):
     dsn = receiver.dsns.admin
-    async with hasty(variables) as process:
+    async with quick_consumer(variables) as process:
         await results(1)
         earlier = await backup(dsn)
         await results(2)
@@ -140,7 +149,7 @@ async def accounts(own_mysql):
     """A receiver's database on a server of its own."""
     made = await new_receiver(own_mysql)
     await init(made.init)
-    await admin.sql(made.admin, business.TABLE)
+    await admin.sql(made.admin, shop_handler.TABLE)
     return made
 
 
@@ -185,7 +194,7 @@ async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
         await admin.sql(dsn, statement)
     variables = variables | {
         "ORBIT_RECEIVER_DSN": accounts.run.render(),
-        "RECEIVER_HANDLER": f"{restoring.__name__}:credit_wallet",
+        "RECEIVER_HANDLER": f"{restores.__name__}:credit_wallet",
         "RECEIVER_AUTO_REPLAY": "1",
     }
 
@@ -196,7 +205,7 @@ async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
     async def load(text):
         await asyncio.to_thread(client, "mysql", dsn, given=text)
 
-    async with eager(variables) as first, eager(variables) as second:
+    async with probing_consumer(variables) as first, probing_consumer(variables) as second:
         for process in (first, second):
             await process.logged(message("consuming"))
         await results(10)
@@ -247,7 +256,7 @@ async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
 async def test_restarts_without_a_loss_never_pause(variables, results, own_mysql, accounts, api):
     """Nor does a wrong password, or a privilege that is missing for a while."""
     user, variables = accounts.run.user, variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render()}
-    async with eager(variables) as process:
+    async with probing_consumer(variables) as process:
         tasks = await results(1)
         await restart(own_mysql)
         tasks += await results(1)
@@ -274,7 +283,7 @@ async def test_a_replay_ends_the_pause_after_the_clock_has_stepped_back(
 ):
     dsn, variables = accounts.admin, variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render()}
     other = await asyncio.to_thread(own_mysql.create_account, Database(dsn.database, dsn), RECEIVER_RUN_PRIVILEGES)
-    async with eager(variables):
+    async with probing_consumer(variables):
         tasks = await results(1)
         earlier = await backup(dsn)
         tasks += await results(2)
@@ -295,7 +304,7 @@ async def test_a_replay_ends_the_pause_after_the_clock_has_stepped_back(
 @pytest.mark.long
 async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variables, results, own_mysql, accounts):
     variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render(), "RECEIVER_AUTO_REPLAY": "1"}
-    async with hasty(variables) as process:
+    async with quick_consumer(variables) as process:
         tasks = await results(1)
         earlier = await backup(accounts.admin)
         tasks += await results(2)
@@ -309,7 +318,7 @@ async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variable
 
 @pytest.mark.long
 async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, variables, results):
-    async with hasty(variables | CREDIT) as process, admin.session(shop) as other:
+    async with quick_consumer(variables | CREDIT) as process, admin.session(shop) as other:
         await process.logged(message("consuming"))
         await other.sql("BEGIN")
         assert await other.sql(f"SELECT 1 FROM {FENCE} FOR UPDATE")
@@ -319,7 +328,7 @@ async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, va
 @pytest.mark.long
 async def test_without_the_table_it_works_says_what_it_misses_and_takes_it_up_later(receiver, shop, variables, results):
     await receiver.sql(f"RENAME TABLE {FENCE} TO later")
-    async with hasty(variables | CREDIT) as process:
+    async with quick_consumer(variables | CREDIT) as process:
         await assert_each_once(receiver, await results(1))
         doctor, status = await ran("doctor", "status", variables=variables | CREDIT)
         assert (doctor.code, "restore" in doctor.out, status.code) == (0, True, 0)

@@ -20,8 +20,8 @@ from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.database.servers import in_thread, new_receiver
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

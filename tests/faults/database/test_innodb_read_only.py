@@ -10,8 +10,8 @@ import pytest
 from orbit.mysql.dsn import DSN
 from orbit.server.records.migrate import migrate
 from tests.support.database import admin
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import variables_without_orbit
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import variables_without_orbit
 
 pytestmark = pytest.mark.long
 

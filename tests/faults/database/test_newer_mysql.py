@@ -11,12 +11,12 @@ from orbit.sandbox.mysql.sources import VERSION_VARIABLE
 from tests.faults.database.test_embedded_restore import column, empty_database, loading, ran, take, until_idle
 from tests.support.database.dump import dump
 from tests.support.processes.waiting import eventually, wait_until_gone
-from tests.support.receiver import moving_jobs
-from tests.support.receiver.embedded import node_of
+from tests.support.receiver.apps import two_step_jobs
+from tests.support.receiver.fixtures.embedded import node_of
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
-APP = f"{moving_jobs.__name__}:app"
+APP = f"{two_step_jobs.__name__}:app"
 INDEXES = (
     "SELECT table_name, index_name, seq_in_index, column_name, expression FROM information_schema.statistics"
     " WHERE table_schema = DATABASE() ORDER BY 1, 2, 3"
@@ -36,7 +36,7 @@ def new_server():
 
 
 async def send(site, *keys):
-    await site.commit(*(moving_jobs.book.statement(key, key=key) for key in keys))
+    await site.commit(*(two_step_jobs.book.statement(key, key=key) for key in keys))
 
 
 async def leave_work_in_each_state(site):

@@ -13,8 +13,8 @@ from receiver.inbox.outcome import Applied
 from tests.support.database import admin
 from tests.support.database.servers import new_receiver
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.bench import Bench, bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

@@ -13,9 +13,9 @@ from receiver.restore.recovery import Recovery
 from tests.faults.database.test_fence import client
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
-from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.restoring import HANDLER, credit_wallet, orders, problems
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.restores import HANDLER, credit_wallet, orders, problems
+from tests.support.receiver.handlers import shop_handler
 
 OPTIONS = ("--single-transaction", "--no-tablespaces", "--compact", "--add-drop-table", "--skip-add-locks")
 
@@ -107,7 +107,7 @@ async def test_it_pauses_after_whichever_statement_it_first_looks(load_under_rec
 async def test_a_second_receiver_and_pruned_rows_pause_nothing(receiver, variables, results, api, monkeypatch):
     rounds, variables = Rounds(monkeypatch), variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
     scope = {"consumer_name": "task-result-view", "queue_id": api.queue_id}
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     async with Receiver(variables=variables) as first, ReceiverProcess("consume", variables=variables) as second:
         await second.logged(message("consuming"))
         await rounds.run_one()

@@ -4,10 +4,10 @@ import pytest
 
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.restoring import HANDLER, hasty, orders, traffic
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.restores import HANDLER, orders, quick_consumer, traffic
+from tests.support.receiver.handlers import shop_handler
 
 OURS = "0_receiver_fence, receiver_inbox, receiver_task_views, receiver_state, receiver_quarantine, receiver_outbox"
 REBUILDS = (
@@ -60,8 +60,8 @@ async def assert_undisturbed(process, variables):
 )
 async def test_statements_of_an_administrator(receiver, variables, results, api, kinds):
     dsn, variables = receiver.dsns.admin, variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
-    await receiver.sql(business.TABLE)
-    async with hasty(variables) as process, admin.session(dsn) as administrator:
+    await receiver.sql(shop_handler.TABLE)
+    async with quick_consumer(variables) as process, admin.session(dsn) as administrator:
         await process.logged(message("consuming"))
         async with traffic(api) as tasks:
             for kind in kinds:
@@ -83,7 +83,7 @@ async def test_migrations_that_django_has_generated(receiver, variables, results
     variables = variables | database | {"RECEIVER_HANDLER": f"{site}.shop.results:on_result"}
     async with ReceiverProcess("migrate", "--run-syncdb", variables=database, module=f"{site}.manage") as creating:
         assert (await creating.ended())[0] == 0, creating.noise
-    async with hasty(variables) as process:
+    async with quick_consumer(variables) as process:
         await process.logged(message("consuming"))
         async with traffic(api) as tasks, ReceiverProcess(variables=database, module=f"{site}.routine") as migrating:
             code, applied = await migrating.ended(within_s=180)

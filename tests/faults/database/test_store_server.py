@@ -16,7 +16,7 @@ from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, h
 from tests.support.database.lanes import BUDGET_S, PATIENT, stuck
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import until
-from tests.support.receiver.bench import Bench, bench
+from tests.support.receiver.fixtures.database import Bench, bench
 from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event, an_id, event_bytes
 from toxiproxy.common.faults import HoldCommit

@@ -15,7 +15,7 @@ from receiver.outbox.connections import IS_READ_ONLY
 from receiver.outbox.outages import OutageWaiter, waiting_out_outages
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually, wait_until
-from tests.support.receiver.looping import Project
+from tests.support.receiver.fixtures.database_loop_project import Project
 from toxiproxy import MySQLProxy
 
 OLD, NEW = [(1,)], [(2,)]

@@ -22,26 +22,26 @@ from tests.support.database.dump import dump, events_in, restore
 from tests.support.database.lanes import PATIENT
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver import business
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
     message,
 )
-from tests.support.receiver.restoring import BACK, HANDLER, hasty, orders, problems
+from tests.support.receiver.fixtures.restores import BACK, HANDLER, orders, problems, quick_consumer
+from tests.support.receiver.handlers import shop_handler
 
 
 async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(receiver, variables, results, platform_dsn):
     dsn, variables = receiver.dsns.admin, variables | HANDLER
-    await receiver.sql(business.TABLE)
-    async with hasty(variables):
+    await receiver.sql(shop_handler.TABLE)
+    async with quick_consumer(variables):
         early = await results(2)
         last_night = await asyncio.to_thread(dump, dsn)
         late = await results(3)
     await asyncio.to_thread(restore, dsn, last_night)
-    async with hasty(variables, "--http", "127.0.0.1:0", "--page", "127.0.0.1:0") as process:
+    async with quick_consumer(variables, "--http", "127.0.0.1:0", "--page", "127.0.0.1:0") as process:
         await process.logged(message("events missing"))
         (monitoring,), (page,) = await process.logged(message("monitoring")), await process.logged(message("page"))
         async with httpx.AsyncClient(trust_env=False, timeout=30) as http:
@@ -58,7 +58,7 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
 
 @pytest.mark.long
 async def test_verify_names_a_result_that_orbit_has_forgotten_or_has_another_of(variables, results, platform_dsn):
-    async with hasty(variables):
+    async with quick_consumer(variables):
         late = await results(2)
     await sql(platform_dsn, "DELETE d, e FROM deliveries d JOIN events e USING (event_id) WHERE task_id = %s", late[0])
     other = """UPDATE events SET event = REPLACE(event, '"state"', '"result":1,"state"') WHERE task_id = %s"""
@@ -72,13 +72,16 @@ async def test_verify_names_a_result_that_orbit_has_forgotten_or_has_another_of(
 async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
     receiver, variables, results, platform_dsn, api
 ):
-    async with hasty(variables):
+    async with quick_consumer(variables):
         await results(2)
     await receiver.sql("DELETE FROM receiver_inbox")
     await sql(platform_dsn, "UPDATE queues SET retention_days = 0 WHERE queue_id = %s", api.queue_id)
     async with LanePool(platform_dsn, 1, name="retention") as pool:
         await Retention(pool, 60).run_once()
-    async with hasty(variables, "--http", "127.0.0.1:0") as process, httpx.AsyncClient(trust_env=False) as http:
+    async with (
+        quick_consumer(variables, "--http", "127.0.0.1:0") as process,
+        httpx.AsyncClient(trust_env=False) as http,
+    ):
         await process.logged(message("events lost for good"))
         (monitoring,) = await process.logged(message("monitoring"))
         metrics = await http.get(f"http://{monitoring['address']}/metrics", timeout=30)
@@ -87,7 +90,7 @@ async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
 
 @pytest.mark.long
 async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiver, variables, results, api):
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
         await results(1)
         await ran("bind", variables=variables | HANDLER | {"RECEIVER_NAME": "new"})
@@ -104,7 +107,7 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
     monkeypatch.setattr(acknowledged, "PAGE", 2)
     monkeypatch.setattr(acknowledged, "MAX_OPEN", max_open)
     dsn, subscription_id = receiver.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
-    async with hasty(variables):
+    async with quick_consumer(variables):
         await results(5)
     ids = [row["event_id"] for row in await deliveries(platform_dsn, subscription_id)]
     await receiver.sql("DELETE FROM receiver_state")
@@ -158,13 +161,13 @@ async def test_an_inbox_that_goes_back_alone_is_noticed_after_the_clock_has_step
         Lane(receiver.dsns.run, PATIENT, name="test") as lane,
     ):
         check = LossCheck(client, lane, scope, variables["ORBIT_SUBSCRIPTION_ID"])
-        async with hasty(variables):
+        async with quick_consumer(variables):
             await results(1)
         await receiver.sql("DELETE FROM receiver_state WHERE name LIKE 'checked:%%'")
         await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at + INTERVAL 1 HOUR")
         assert await check.find_missing(advance=True) == []
         earlier = await asyncio.to_thread(dump, dsn)
-        async with hasty(variables):
+        async with quick_consumer(variables):
             await results(1)
         assert await check.find_missing(advance=True) == []
         await asyncio.to_thread(restore, dsn, {"receiver_inbox": earlier["receiver_inbox"]})
@@ -193,7 +196,7 @@ async def test_a_replica_that_lags_is_promoted_under_two_receivers(variables, re
     await sql(replica.admin, "START REPLICA")
     accounts = await new_receiver(source)
     await init(accounts.init)
-    await sql(accounts.admin, business.TABLE)
+    await sql(accounts.admin, shop_handler.TABLE)
     promoted = replica.admin.with_database(accounts.admin.database)
     both = replace(accounts.run, hosts=(*source.admin.hosts, *replica.admin.hosts))
     variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": both.render(), "RECEIVER_AUTO_REPLAY": "1"}

@@ -9,7 +9,7 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from receiver import first_time
-from tests.support.receiver.once_sessions import Word, shop, shop_dsn, url_of  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Word, shop, shop_dsn, url_of  # noqa: F401
 from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
 

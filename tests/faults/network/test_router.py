@@ -21,10 +21,10 @@ from tests.support.database.router import MODES, router
 from tests.support.database.stalls import standing_commits, waiting_for_a_replica
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import business
-from tests.support.receiver.bench import Bench, every_path  # noqa: F401 - a fixture
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, receiver_variables, subscribe, until_deliveries
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.database import Bench, every_path  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables, subscribe, until_deliveries
+from tests.support.receiver.handlers import shop_handler
 from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event
 from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
@@ -69,7 +69,7 @@ async def run_tasks(api: Api, variables: dict[str, str]) -> None:
 async def test_the_demo_passes_and_every_task_reaches_the_users_table(
     receiver: Bench, platform: DSN, mode: str, tmp_path: Path
 ) -> None:
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     async with router(platform.hosts[0], mode, tmp_path) as routed:
         await asyncio.to_thread(migrate, routed(platform))
         credentials = await fresh_credentials(routed(platform))
@@ -80,7 +80,10 @@ async def test_the_demo_passes_and_every_task_reaches_the_users_table(
             assert "inbox_duplicate=true applied_events=1" in demo.out, demo
 
             subscription = await subscribe(api, event_types=["task.succeeded"])
-            variables |= {"ORBIT_SUBSCRIPTION_ID": subscription, "RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+            variables |= {
+                "ORBIT_SUBSCRIPTION_ID": subscription,
+                "RECEIVER_HANDLER": f"{shop_handler.__name__}:on_result",
+            }
             async with ReceiverProcess("consume", variables=variables) as process:
                 await run_tasks(api, variables)
                 rows = await until_deliveries(

@@ -8,8 +8,8 @@ import pytest
 
 from orbit.mysql.connection.blocking import connect
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import silenced_jobs as jobs
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.apps import row_lock_jobs as jobs
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
 from toxiproxy import MySQLProxy, Point
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(180)]

@@ -9,7 +9,7 @@ import pytest
 from receiver import once
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, HoldCommit, MySQLProxy, ReplaceCommitOk
 
 LONG = pytest.mark.long

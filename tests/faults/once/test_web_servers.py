@@ -15,7 +15,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.admin import sql
 from tests.support.django_once.site import UNFINISHED, UNSUCCESSFUL
 from tests.support.processes.waiting import SANDBOX_START_S, eventually, until
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

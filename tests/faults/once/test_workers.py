@@ -10,7 +10,7 @@ import pytest
 from tests.support.celery_compared.systems import running_redis
 from tests.support.django_once.site import KINDS, frozen, rows_of_import, said, site  # noqa: F401
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 pytestmark = pytest.mark.long
 

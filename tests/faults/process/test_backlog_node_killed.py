@@ -10,10 +10,10 @@ from tests.support.database.admin import sql
 from tests.support.open_rows import open_rows
 from tests.support.platform.nodes import NodeProcess
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import mixed_jobs
-from tests.support.receiver.mixed_jobs import GATE, TASKS
-from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess, receiver_variables
+from tests.support.receiver.apps import backlog_jobs
+from tests.support.receiver.apps.backlog_jobs import GATE, TASKS
+from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables
 
 KILL_AFTER = 30
 PATIENCE_S = 150
@@ -36,8 +36,8 @@ async def test_a_backlog_with_retries_and_a_key_survives_a_killed_node(
     async with NodeProcess(platform_dsn) as node:
         variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
         variables[GATE] = str(gate)
-        async with ReceiverProcess("work", f"{mixed_jobs.__name__}:app", variables=variables) as process:
-            await shop.commit(*mixed_jobs.backlog())
+        async with ReceiverProcess("work", f"{backlog_jobs.__name__}:app", variables=variables) as process:
+            await shop.commit(*backlog_jobs.backlog())
             try:
                 await eventually(stored, lambda count: count >= KILL_AFTER, within_s=PATIENCE_S)
                 assert await node.kill() == -signal.SIGKILL

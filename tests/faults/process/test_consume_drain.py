@@ -9,8 +9,8 @@ import pytest
 
 from receiver.settings import MAX_TRANSACTIONS
 from tests.support.database.admin import named_rows
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -44,7 +44,7 @@ async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
     async with ReceiverProcess(
-        "gate", variables={**variables, "GATE": str(gates)}, module="tests.support.receiver.points"
+        "gate", variables={**variables, "GATE": str(gates)}, module="tests.support.receiver.programs.stop_points"
     ) as process:
         at_gate = [line["event_id"] for line in await process.logged(message("at the gate"), count=HANDLERS)]
         await until_deliveries(
@@ -84,7 +84,7 @@ async def test_a_second_signal_ends_the_receiver_at_once_with_1(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
     async with ReceiverProcess(
-        "gate", variables={**variables, "GATE": str(tmp_path)}, module="tests.support.receiver.points"
+        "gate", variables={**variables, "GATE": str(tmp_path)}, module="tests.support.receiver.programs.stop_points"
     ) as process:
         await process.logged(message("at the gate"))
         process.send(signal.SIGTERM)

@@ -12,8 +12,8 @@ import pytest
 from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
 from tests.support.processes.waiting import until
-from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.process import (
     WAIT_S,
     ReceiverProcess,
     cancelled_task,
@@ -44,7 +44,7 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
-    points = "tests.support.receiver.points"
+    points = "tests.support.receiver.programs.stop_points"
     tasks = {await cancelled_task(api) for _ in range(EVENTS)}
     async with ReceiverProcess("hold-after-commit", variables=variables, module=points) as killed:
         held = await killed.logged(message("held after commit"), count=EVENTS)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.platform.deliveries import end_leases
 from tests.support.processes.waiting import until
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     receiver_variables,
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 EVENTS = 12
 BUDGET = 4
@@ -40,7 +40,7 @@ async def test_only_the_event_that_kills_the_receiver_expires(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
     for _ in range(BUDGET):
-        points = "tests.support.receiver.points"
+        points = "tests.support.receiver.programs.stop_points"
         async with ReceiverProcess("deadly", variables={**variables, "DEADLY": deadly}, module=points) as process:
             assert await process.ended() == (-signal.SIGKILL, "")
         # A session that the node has not ended yet could take the events again.

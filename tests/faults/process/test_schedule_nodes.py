@@ -15,7 +15,13 @@ from orbit.protocol.json.values import format_time
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
-from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe, until_deliveries
+from tests.support.receiver.fixtures.process import (
+    ReceiverProcess,
+    outcome,
+    receiver_variables,
+    subscribe,
+    until_deliveries,
+)
 from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
 if TYPE_CHECKING:
@@ -23,7 +29,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from receiver.handler.call import Transaction
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 WAIT_S = 90.0
 SECOND = timedelta(seconds=1)

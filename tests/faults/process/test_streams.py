@@ -14,7 +14,7 @@ import pytest
 
 from orbit.sandbox.mysql.ports import free_port
 from tests.support.checkout import ROOT
-from tests.support.receiver.process import cancelled_task, receiver_variables, subscribe, until_deliveries
+from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe, until_deliveries
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 PIPE_BYTES = 4096
 """The smallest pipe. It is full after about ten lines of a log."""

@@ -32,8 +32,8 @@ from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved, subscribe, task
 from tests.support.platform.rows import rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables
 from tests.support.sdk.working import working
 from tests.support.wire.worker_client import TEXT
 

@@ -22,9 +22,8 @@ from tests.support.chaos.history import History, Snapshot, connections_of
 from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
-from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -33,6 +32,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
+from tests.support.receiver.handlers import shop_handler
 from tests.support.wire.events import an_event, an_id
 from toxiproxy import CutAfterStatement, CutBeforeCommit, End, HoldCommit, MySQLProxy
 
@@ -195,7 +195,7 @@ async def start(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> Callable[[str], Any]:
     """Run one of the receivers."""
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     subscription_id = await subscribe(api, event_types=[EventType.CANCELLED.value])
 
     @asynccontextmanager

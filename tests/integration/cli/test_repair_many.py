@@ -11,7 +11,7 @@ from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient, WorkerRunner
 from tests.support.database.admin import named_rows
 from tests.support.processes.shell import Shell
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables, subscribe
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

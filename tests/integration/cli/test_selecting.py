@@ -9,7 +9,7 @@ import pytest
 from orbit.protocol.worker.attempt import Outcome
 from tests.integration.cli.test_repair import RESOLVE_ALL, RETRY_ALL, failed, floor, retries, through  # noqa: F401
 from tests.support.platform.rows import rows
-from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 from tests.support.wire.worker_client import report
 
 # ruff: noqa: F811 - the imported fixtures are arguments

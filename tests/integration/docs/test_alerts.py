@@ -20,9 +20,9 @@ from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
 from tests.support.processes.prometheus import Prometheus, prometheus
 from tests.support.processes.waiting import until
-from tests.support.receiver.bench import Bench, bench
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

@@ -10,7 +10,7 @@ from receiver import App
 from receiver.testing import run_tasks
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
-from tests.support.receiver.notes_shop import Shop
+from tests.support.receiver.fixtures.notes_shop import Shop
 
 PAGE = Page("reference/exactly-once.md")
 

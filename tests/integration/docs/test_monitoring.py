@@ -14,8 +14,8 @@ from orbit.server.run.monitor import Monitor
 from receiver.settings import load_consume_settings
 from tests.support.checkout import ROOT
 from tests.support.processes.scraped import Scraped
-from tests.support.receiver.beat_rows import write_lease
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.beat_rows import write_lease
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 PAGES: Final = ROOT / "docs/monitoring"
 RULES: Final = [

@@ -13,7 +13,7 @@ from orbit.sandbox.mysql.ports import free_port
 from tests.integration.docs.reader import START_S, Reader
 from tests.support.contract.pages import Page
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

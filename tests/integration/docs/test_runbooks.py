@@ -9,8 +9,8 @@ from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows, session
 from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import running_node
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import cancelled_task
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import cancelled_task
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id
 
 

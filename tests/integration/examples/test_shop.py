@@ -16,7 +16,7 @@ from examples.shop.models import Base, Order, database_url
 from examples.shop.tasks import app
 from receiver.testing import apply, make_event, submitted
 from tests.support.checkout import ROOT
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.fixtures.process import receiver_variables
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.forked import python
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

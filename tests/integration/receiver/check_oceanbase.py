@@ -31,8 +31,8 @@ from receiver.settings import load_consume_settings
 from receiver.setup.admission import Refusal
 from receiver.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import variables_without_orbit
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import variables_without_orbit
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 RULE = "enable_early_lock_release"

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
-from tests.support.receiver.commands import Commands, commands
-from tests.support.receiver.notes import lane  # noqa: F401 - a fixture
-from tests.support.receiver.outbox import Application
-from tests.support.receiver.process import receiver_variables, subscribe
+from tests.support.receiver.fixtures.commands import Commands, commands
+from tests.support.receiver.fixtures.notes_table import lane  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.outbox_application import Application
+from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from receiver import metadata
 from receiver.setup.install import init
 from tests.support.database.admin import sql
 from tests.support.platform.embedded_schema import ORBIT_ADMIN, embedded
-from tests.support.receiver.library import WITH_FILTER, WITH_METADATA, engine_of
+from tests.support.receiver.fixtures.manual_examples import WITH_FILTER, WITH_METADATA, engine_of
 
 FOR_SEPARATE_ORBIT = WITH_FILTER.replace("include_name_embedded", "include_name")
 

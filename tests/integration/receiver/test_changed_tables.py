@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.database.admin import disconnect
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

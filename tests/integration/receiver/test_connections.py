@@ -12,8 +12,8 @@ from orbit.mysql.lane import Lane
 from receiver import Receiver
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
-from tests.support.receiver.process import cancelled_task, until_deliveries
+from tests.support.receiver.fixtures.process import cancelled_task, until_deliveries
+from tests.support.receiver.handlers import shop_handler
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +25,7 @@ IDLE, IDLE_WITH_WAIT = 2, 4
 
 @pytest.fixture(autouse=True)
 async def account(receiver):
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     await receiver.sql(f"ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS {LIMIT}", receiver.dsns.run.user)
 
 
@@ -56,7 +56,7 @@ def logins(monkeypatch):
 async def slow(transaction, event):
     """A handler that keeps its connection, so that the receiver wants more of them."""
     await transaction.execute("DO SLEEP(0.03)")
-    await business.on_result(transaction, event)
+    await shop_handler.on_result(transaction, event)
 
 
 async def sessions(receiver):

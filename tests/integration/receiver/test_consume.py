@@ -14,9 +14,9 @@ from orbit.protocol.limits import Limits
 from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials, running_node
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

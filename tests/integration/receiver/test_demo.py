@@ -15,9 +15,9 @@ from receiver.consume.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
 from receiver.settings import load_settings
 from tests.support.database.admin import named_rows
-from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import ReceiverProcess, deliveries, message, receiver_variables
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, receiver_variables
 from tests.support.timeouts import timing_out
 from toxiproxy.common.faults import DropCommitOk, DropFrame, HoldCommit
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -121,7 +121,9 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
     receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
-    async with ReceiverProcess("stranger", variables=variables, module="tests.support.receiver.points") as process:
+    async with ReceiverProcess(
+        "stranger", variables=variables, module="tests.support.receiver.programs.stop_points"
+    ) as process:
         code, out = await process.ended()
     assert (code, out) == (1, ""), (process.log, process.noise)
     assert process.noise[-1].startswith("error: received an event of another task, ")

@@ -15,7 +15,7 @@ from orbit.sdk import OrbitClient
 from receiver.records.migrate import migrate
 from tests.support.checkout import ROOT
 from tests.support.database.admin import disconnect, named_rows
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,

@@ -14,8 +14,8 @@ from orbit.sdk import OrbitClient
 from tests.integration.receiver.test_django_settings import SITE, separate, started  # noqa: F401 - a fixture
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.embedded import APP, own_database  # noqa: F401 - a fixture
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.embedded import APP, own_database  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.long
 

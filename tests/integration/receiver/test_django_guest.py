@@ -12,7 +12,7 @@ from receiver.setup.install import init
 from tests.integration.receiver.test_django import SITE, dsn, site, variables  # noqa: F401
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,
@@ -21,7 +21,7 @@ from tests.support.receiver.process import (
     subscribe,
 )
 
-APP = "tests.support.receiver.application_logs"
+APP = "tests.support.receiver.handlers.logging_application"
 GUEST = f"{SITE}.guest"
 PRIVATE = "card 4711"
 

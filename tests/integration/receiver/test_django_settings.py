@@ -11,9 +11,9 @@ from receiver.setup.install import init
 from tests.integration.receiver.test_django import SITE, SiteProcess
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.embedded import APP, embedded, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.process import (
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.embedded import APP, embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,

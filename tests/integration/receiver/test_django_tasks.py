@@ -15,7 +15,7 @@ from orbit.sdk import OrbitClient, TaskState
 from tests.support.database.admin import named_rows
 from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 SITE = "tests.support.django_tasks"
 PYTHON = os.environ.get("SITE_PYTHON", sys.executable)

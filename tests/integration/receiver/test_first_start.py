@@ -15,7 +15,7 @@ from tests.support.database.revealing import OLD_KEY
 from tests.support.database.wall import copy
 from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables, subscribe
 
 WAITING = message("waiting to start")
 

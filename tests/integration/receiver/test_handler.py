@@ -17,9 +17,8 @@ from receiver import Receiver
 from receiver.handler.call import OnResult, load_handler
 from receiver.inbox.outcome import Applied, HandlerFailed
 from receiver.inbox.queue import Entry
-from tests.support.receiver import business
-from tests.support.receiver.bench import Bench, Queue
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import Bench, Queue
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     outcome,
@@ -27,6 +26,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
+from tests.support.receiver.handlers import shop_handler
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
@@ -38,14 +38,14 @@ if TYPE_CHECKING:
     from receiver.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
 
-HANDLER = "tests.support.receiver.business:on_result"
+HANDLER = "tests.support.receiver.handlers.shop_handler:on_result"
 FIRST = Applied(applied=True, duplicate=False)
 
 
 @pytest.fixture
 async def orders(receiver: Bench) -> Bench:
     """The receiver's database with a business table."""
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     return receiver
 
 
@@ -61,7 +61,7 @@ async def counted(bench: Bench) -> dict[str, int]:
 
 async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_groups(orders: Bench) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 40)]
-    async with store_with(orders, business.on_result) as store:
+    async with store_with(orders, shop_handler.on_result) as store:
         first = await asyncio.gather(*map(store.apply, events))
         again = await asyncio.gather(*map(store.apply, events))
         assert store.tally.grouped > 0
@@ -73,7 +73,7 @@ async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_gr
 
 async def test_an_older_event_is_not_handled(orders: Bench) -> None:
     task_id = an_id(1, kind="c")
-    async with store_with(orders, business.on_result) as store:
+    async with store_with(orders, shop_handler.on_result) as store:
         await store.apply(an_event(1, task_id=task_id, version=5, event_type="task.needs_review"))
         stale = await store.apply(an_event(2, task_id=task_id, version=4))
         await store.apply(an_event(3, task_id=task_id, version=6))
@@ -87,7 +87,7 @@ async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> Non
     bad = events[7]
 
     async def picky(transaction: Transaction, event: Event) -> None:
-        await business.on_result(transaction, event)
+        await shop_handler.on_result(transaction, event)
         if event.event_id == bad.event_id:
             raise ValueError("secret")
 
@@ -132,15 +132,15 @@ async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("tests.support.receiver.business", "must be package.module:name"),
+        ("tests.support.receiver.handlers.shop_handler", "must be package.module:name"),
         ("tests.support.receiver.missing:f", "cannot be imported: there is no module tests.support.receiver.missing"),
         (
-            "tests.support.receiver.business:missing",
-            "cannot be imported: tests.support.receiver.business has no missing",
+            "tests.support.receiver.handlers.shop_handler:missing",
+            "cannot be imported: tests.support.receiver.handlers.shop_handler has no missing",
         ),
         ("asyncio:wait", "must take two arguments"),
-        ("tests.support.receiver.business:NUMBER", "is not a function"),
-        ("tests.support.receiver.business:generator", "must not have `yield`"),
+        ("tests.support.receiver.handlers.shop_handler:NUMBER", "is not a function"),
+        ("tests.support.receiver.handlers.shop_handler:generator", "must not have `yield`"),
     ],
 )
 def test_a_name_that_is_no_handler_is_a_wrong_setting(name: str, reason: str) -> None:
@@ -163,7 +163,7 @@ async def strict_gtid(orders: Bench) -> AsyncIterator[None]:
 @pytest.mark.usefixtures("strict_gtid")
 async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(orders: Bench) -> None:
     await orders.sql("ALTER TABLE orders ENGINE = MyISAM")
-    async with store_with(orders, business.on_result) as store:
+    async with store_with(orders, shop_handler.on_result) as store:
         with pytest.raises(HandlerFailed) as failure:
             await store.apply(an_event(1))
     assert failure.value.errno == 1785

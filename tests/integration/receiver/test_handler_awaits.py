@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy.exc import IntegrityError
 
 from receiver.inbox.outcome import HandlerFailed
-from tests.support.receiver.notes import Note, add, apply, notes
+from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
 

@@ -8,8 +8,8 @@ from sqlalchemy.orm import DeclarativeBase, Session, mapped_column
 
 from receiver import Router
 from receiver.inbox.outcome import HandlerFailed
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.notes import Note, apply, notes
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
 

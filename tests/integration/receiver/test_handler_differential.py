@@ -15,8 +15,8 @@ from sqlalchemy.orm import registry
 from orbit.sandbox import mysql_server
 from receiver.handler.call import Handler
 from receiver.inbox.store import Store
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.generated import MOMENTS, TEXTS, Application
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.generated_statements import MOMENTS, TEXTS, Application
 from tests.support.wire.events import QUEUE, an_event
 
 # aiomysql turns each note of the server into a warning, and SQLAlchemy 2.1 warns about its own BIT and YEAR.

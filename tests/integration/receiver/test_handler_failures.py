@@ -20,9 +20,8 @@ from receiver.settings import load_consume_settings
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business, moody
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -32,6 +31,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
+from tests.support.receiver.handlers import misbehaving_handler, shop_handler
 from tests.support.timeouts import time_limit_runs, time_out, timing_out
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy import MySQLProxy
@@ -104,7 +104,7 @@ class Shop:
 
 @pytest.fixture
 async def tables(receiver):
-    for statement in moody.TABLES:
+    for statement in misbehaving_handler.TABLES:
         await receiver.sql(statement)
     return receiver
 
@@ -118,7 +118,9 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn, ran):
         dsn=tables.dsns.admin,
         subscription_id=await subscribe(api, window=1000),
     )
-    return Shop(tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"}, ran)
+    return Shop(
+        tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{misbehaving_handler.__name__}:on_result"}, ran
+    )
 
 
 @asynccontextmanager
@@ -286,7 +288,7 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
             line, *_ = await process.logged(lambda line, task=task: line.get("task_id") == task)
             assert line["outcome"] == "handler_failed"
             assert CAUSES[mood] in line["reason"]
-            assert f"{moody.__file__}:" in line["reason"]
+            assert f"{misbehaving_handler.__file__}:" in line["reason"]
         assert {entry["task_id"] for entry in await shop.quarantine(len(bad))} == bad.keys()
     assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
@@ -303,7 +305,7 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
         (monitoring,) = await process.logged(message("monitoring"))
         (status,) = await shop.run(f"status --http {monitoring['address']}")
     (problem,) = [one for one in status["problems"] if "3 new events in a row" in one]
-    assert f"1146 at {business.__file__}:" in problem
+    assert f"1146 at {shop_handler.__file__}:" in problem
     assert "is missing" in problem
 
 
@@ -348,7 +350,7 @@ async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(recei
 
 
 async def test_a_cancelled_statement_keeps_no_locks_also_with_the_least_privileges(receiver):
-    statements = ["SELECT 1", moody.STATEMENTS["hangs in SQL"]]
+    statements = ["SELECT 1", misbehaving_handler.STATEMENTS["hangs in SQL"]]
 
     async def impatient(transaction, _):
         await asyncio.wait_for(transaction.fetch(statements.pop()), 77)

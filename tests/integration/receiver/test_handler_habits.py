@@ -27,10 +27,9 @@ from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import MistakeKind, Mistakes
 from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import business
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.notes import Note, add, apply, apply_together, event_of, notes
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.notes_table import Note, add, apply, apply_together, event_of, notes
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,
@@ -38,6 +37,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
+from tests.support.receiver.handlers import shop_handler
 
 pytestmark = pytest.mark.usefixtures("lane")
 
@@ -447,8 +447,8 @@ async def test_reads_and_other_databases_are_no_mistake(receiver, lane, other_ds
 
 @pytest.mark.long
 async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed(receiver, api, variables, ran):
-    await receiver.sql(business.TABLE)
-    variables["RECEIVER_HANDLER"] = f"{business.__name__}:on_own_connection"
+    await receiver.sql(shop_handler.TABLE)
+    variables["RECEIVER_HANDLER"] = f"{shop_handler.__name__}:on_own_connection"
     await cancelled_task(api)
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         ((logged,), (page,)) = [await process.logged(message(one)) for one in ("handler mistake", "page")]
@@ -456,7 +456,7 @@ async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed
         assert logged["reason"] in (await api.http.get(page["url"])).text
         process.send(signal.SIGTERM)
         await process.ended()
-    assert f"{business.__file__}:" in logged["reason"]
+    assert f"{shop_handler.__file__}:" in logged["reason"]
     (accepted,) = await ran("status", variables=variables | {"RECEIVER_ACCEPT_OUTSIDE_WRITES": "1"})
     before, dismissed, after = await ran("status", "dismiss", "status", variables=variables)
     assert (accepted.code, before.code, dismissed.out, after.code) == (0, 1, "dismissed=1\n", 0)
@@ -466,7 +466,7 @@ async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed
 @pytest.mark.long
 async def test_a_second_name_with_the_same_handler_is_reported_once(variables, api, ran):
     async def start_and(*commands, name, function):
-        own = {"RECEIVER_NAME": name, "RECEIVER_HANDLER": f"{business.__name__}:{function}"}
+        own = {"RECEIVER_NAME": name, "RECEIVER_HANDLER": f"{shop_handler.__name__}:{function}"}
         subscriptions[name] = own["ORBIT_SUBSCRIPTION_ID"] = subscriptions.get(name) or await subscribe(api)
         async with Receiver(variables=variables | own):
             return [one.code for one in await ran(*commands, variables=variables | own)]
@@ -482,8 +482,8 @@ async def test_a_second_name_with_the_same_handler_is_reported_once(variables, a
 
 @pytest.mark.long
 async def test_a_replay_under_a_second_name_asks_a_person_and_is_reported_after_a_script(receiver, variables, api, ran):
-    await receiver.sql(business.TABLE)
-    variables = variables | {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+    await receiver.sql(shop_handler.TABLE)
+    variables = variables | {"RECEIVER_HANDLER": f"{shop_handler.__name__}:on_result"}
     async with Receiver(variables=variables):
         await cancelled_task(api)
         await eventually(lambda: receiver.sql("SELECT 1 FROM orders"))
@@ -505,7 +505,7 @@ async def test_a_replay_under_a_second_name_asks_a_person_and_is_reported_after_
 
 @pytest.mark.long
 async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler_is_reported(variables, ran):
-    own, other = (f"{business.__name__}:{name}" for name in ("on_result", "on_own_connection"))
+    own, other = (f"{shop_handler.__name__}:{name}" for name in ("on_result", "on_own_connection"))
     usual = variables | {"RECEIVER_HANDLER": own}
     async with Receiver(variables=usual):
         pass
@@ -523,8 +523,8 @@ async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler
 async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(
     receiver, api, variables, platform_dsn
 ):
-    await receiver.sql(business.TABLE)
-    with_handler = variables | {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+    await receiver.sql(shop_handler.TABLE)
+    with_handler = variables | {"RECEIVER_HANDLER": f"{shop_handler.__name__}:on_result"}
     async with ReceiverProcess("consume", variables=variables) as old:
         await cancelled_task(api)
         await old.logged(outcome("applied"))

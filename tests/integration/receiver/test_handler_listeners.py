@@ -9,7 +9,7 @@ from sqlalchemy import Engine, event
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import until
-from tests.support.receiver.notes import Note, apply, notes
+from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 from toxiproxy import DropCommitOk, MySQLProxy
 
 ENDS = ("before_commit", "after_commit", "after_rollback")

@@ -18,7 +18,7 @@ from receiver.handler.mistakes import Mistakes
 from receiver.inbox.outcome import HandlerFailed
 from tests.compat.programs import shapes
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
-from tests.support.receiver.notes import BUDGET_S, Note, add, apply, apply_together, event_of, notes
+from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
 

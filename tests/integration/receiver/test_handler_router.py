@@ -11,7 +11,7 @@ from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.notes import add, apply, apply_together, event_of, notes
+from tests.support.receiver.fixtures.notes_table import add, apply, apply_together, event_of, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
 

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import select
 
 from receiver.inbox.outcome import HandlerFailed
-from tests.support.receiver.notes import Note, apply, notes
+from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
 

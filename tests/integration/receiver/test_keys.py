@@ -20,8 +20,8 @@ from tests.integration.server.web.pages.test_views import served
 from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows
 from tests.support.processes.shell import Shell
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import ReceiverProcess, outcome, receiver_variables, subscribe
 from tests.support.sdk.runners import quick, running
 
 KEY = '<i>Order","17\\%&'

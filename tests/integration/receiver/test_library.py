@@ -21,14 +21,15 @@ from receiver.testing import apply, make_event
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import business, library
-from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.receiver.fixtures import manual_examples
+from tests.support.receiver.fixtures.process import cancelled_task, subscribe
+from tests.support.receiver.handlers import shop_handler
 
 
 @pytest.fixture
 def page():
     names = {"__name__": __name__}
-    exec(library.HANDLER + library.LIFESPAN + library.TEST, names)
+    exec(manual_examples.HANDLER + manual_examples.LIFESPAN + manual_examples.TEST, names)
     return names
 
 
@@ -47,13 +48,13 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
 ):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     before, called = process_state(), asyncio.Event()
 
     async def until_the_drain(transaction, event):
         called.set()
         await eventually(second.problems, lambda problems: "draining" in problems)
-        await business.on_result(transaction, event)
+        await shop_handler.on_result(transaction, event)
 
     other = await fresh_credentials(platform_dsn)
     app = Starlette(lifespan=page["lifespan"])
@@ -86,7 +87,14 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
 
 
 async def test_what_is_wrong_at_the_start_is_raised(receiver, variables):
-    wrong = {"dsn": "x", "url": 5, "name": "", "subscription_id": "", "credentials": "x", "handler": business.generator}
+    wrong = {
+        "dsn": "x",
+        "url": 5,
+        "name": "",
+        "subscription_id": "",
+        "credentials": "x",
+        "handler": shop_handler.generator,
+    }
     for name, value in (wrong | {"max_connections": 1}).items():
         with pytest.raises(InvalidConfiguration, match=f"^{name}"):
             Receiver(**{name: value}, variables=variables)
@@ -165,7 +173,7 @@ def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
 async def test_the_pages_test_passes_in_a_database_without_our_tables(page, receiver_dsns):
     def on_its_own_loop():
         """The page's test reads through a blocking connection."""
-        with library.engine_of(receiver_dsns.admin).connect() as connection:
+        with manual_examples.engine_of(receiver_dsns.admin).connect() as connection:
             connection.exec_driver_sql("CREATE TABLE invoices (task_id CHAR(32), total DECIMAL(10, 2))")
             asyncio.run(page["test_an_invoice_is_stored_once"](receiver_dsns.admin.render(), connection))
 
@@ -174,15 +182,15 @@ async def test_the_pages_test_passes_in_a_database_without_our_tables(page, rece
 
 async def test_a_tested_handler_shows_its_own_exception_and_leaves_nothing(receiver):
     async def failing(transaction, event):
-        await business.on_result(transaction, event)
+        await shop_handler.on_result(transaction, event)
         raise KeyError("total")
 
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     dsn, event = receiver.dsns.admin.render(), make_event(state="FAILED", task_version=2)
     with pytest.raises(KeyError, match="total") as raised:
         await apply(failing, event, dsn=dsn)
     assert raised.traceback[-1].name == "failing"
-    assert await apply(business.on_result, event, dsn=dsn) == "applied"
+    assert await apply(shop_handler.on_result, event, dsn=dsn) == "applied"
     assert await apply(failing, make_event(task_id=event.task_id), dsn=dsn) == "stale"
     assert await receiver.sql("SELECT state, results FROM orders") == [{"state": "FAILED", "results": 1}]
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import receiver_variables
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -9,9 +9,9 @@ import pytest
 from receiver import Receiver
 from tests.support.database import admin
 from tests.support.platform.nodes import fresh_credentials
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.process import (
     cancelled_task,
     receiver_variables,
     subscribe,

@@ -25,7 +25,7 @@ from receiver.repair.verify.rebuild import rebuild_views
 from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, make_event
 from tests.support.database import admin
-from tests.support.receiver.process import cancelled_task
+from tests.support.receiver.fixtures.process import cancelled_task
 
 TASK = "c" * 32
 

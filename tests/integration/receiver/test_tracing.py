@@ -17,7 +17,7 @@ from receiver.handler.call import Handler
 from tests.support.database.admin import named_rows
 from tests.support.platform.clients import task
 from tests.support.platform.spans import Spans, recording, span_id
-from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe
+from tests.support.receiver.fixtures.process import ReceiverProcess, outcome, receiver_variables, subscribe
 from tests.support.sdk.runners import at_work, ended, quick, running
 from tests.support.wire.events import an_event
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 HIDDEN = "a text that belongs into no span"
 

@@ -14,8 +14,8 @@ from receiver.records.beat.lease import LEASE_NAME, parse_lease
 from tests.support.beat_fleet import app
 from tests.support.database.admin import named_rows, session, sql
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.embedded import Embedded
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.embedded import Embedded
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 SIZE = 3
 PATIENCE_S = 120

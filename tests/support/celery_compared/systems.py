@@ -20,7 +20,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.revealing import OLD_KEY
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.fixtures.process import receiver_variables
 
 DJANGO = {"DJANGO_SETTINGS_MODULE": "tests.support.celery_compared.site.settings"}
 RUN_S = 600

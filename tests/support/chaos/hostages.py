@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from tests.support.chaos.history import Call
     from tests.support.chaos.schedule import Planned
     from tests.support.chaos.world import World
-    from tests.support.receiver.process import ReceiverProcess
+    from tests.support.receiver.fixtures.process import ReceiverProcess
 
     Strike = Callable[[World, int, ReceiverProcess], AbstractAsyncContextManager[None]]
 

@@ -30,7 +30,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.clients import subscribe
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 from toxiproxy import FrameRelay, MySQLProxy
 
 if TYPE_CHECKING:

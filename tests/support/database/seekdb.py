@@ -25,7 +25,7 @@ def seekdb(program: Path) -> Iterator[MySQLServer]:
     with (
         start_seekdb(program) as server,
         _relay(server.admin.hosts[0][0]) as port,
-        patch("tests.support.receiver.bench._WAITING", _WAITING),
+        patch("tests.support.receiver.fixtures.database._WAITING", _WAITING),
     ):
         server.admin = server.admin.with_host("127.0.0.1", port)
         yield server

@@ -14,9 +14,9 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import DEADLINE_S, eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.dashboard import Shown
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.dashboard import Shown
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 PACKAGE = "tests.support.django_admin"
 TASKS = "/admin/receiver_dashboard/tasks/"
@@ -131,7 +131,14 @@ class Site:
 
     @asynccontextmanager
     async def working(self, *options):
-        command = ("receiver", "work", "tests.support.receiver.troubled_jobs:celery", "-n", "one@shop", *options)
+        command = (
+            "receiver",
+            "work",
+            "tests.support.receiver.celery_apps.failing_jobs:celery",
+            "-n",
+            "one@shop",
+            *options,
+        )
         async with ReceiverProcess(*command, variables=self.variables, module="django") as worker:
             await worker.logged(message("working"), within_s=120)
             yield worker

@@ -8,7 +8,7 @@ from django.dispatch import receiver
 from django_celery_beat.models import PeriodicTask
 from django_celery_beat.schedulers import DatabaseScheduler
 
-from tests.support.receiver import beat_faults
+from tests.support.receiver.celery_apps import beat_faults
 
 os.environ["BEAT_FAULTS"] = str(Path(os.environ["SITE_CALLS"]).parent)
 

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 PACKAGE = "tests.support.django_celery"
 

@@ -14,7 +14,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.admin import sql
 from tests.support.django_once.points import WAIT_S, Points
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 KINDS = ("celery", "app", "django")
 DRIVER = {name: os.environ[name] for name in ("SITE_DRIVER", "PYTHONPATH") if name in os.environ}

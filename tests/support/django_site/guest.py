@@ -17,6 +17,6 @@ else:
 
     RECEIVER_HANDLER = os.environ.get("SITE_HANDLER", RECEIVER_HANDLER)  # noqa: F405
     if "APP_LOG" in os.environ:
-        from tests.support.receiver.application_logs import LOGGING, start_sentry  # noqa: F401
+        from tests.support.receiver.handlers.logging_application import LOGGING, start_sentry  # noqa: F401
 
         start_sentry()

@@ -26,8 +26,8 @@ from tests.support.database import admin
 from tests.support.database.servers import new_receiver
 from tests.support.platform.clients import subscribe, task
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
-from tests.support.receiver import business
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.handlers import shop_handler
 from tests.support.sdk.runners import quick, running
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ class Scene:
         accounts = await new_receiver(server)
         self._receiver: str = accounts.admin.database
         await init(accounts.init)
-        await admin.sql(accounts.admin, business.TABLE)
+        await admin.sql(accounts.admin, shop_handler.TABLE)
         variables = receiver_variables(
             self._folder,
             url=self.node.base_url,
@@ -120,7 +120,7 @@ class Scene:
             dsn=self._route(accounts.run),
             subscription_id=self._subscription,
         )
-        variables["RECEIVER_HANDLER"] = "tests.support.receiver.business:on_result"
+        variables["RECEIVER_HANDLER"] = "tests.support.receiver.handlers.shop_handler:on_result"
         self.receiver = await self._stack.enter_async_context(ReceiverProcess("consume", variables=variables))
         await self.receiver.logged(message("consuming"))
         self._producers = [asyncio.create_task(self._produce()) for _ in range(PRODUCERS)]

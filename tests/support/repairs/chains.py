@@ -20,7 +20,7 @@ from receiver.app.worker import running_worker
 from receiver.settings import load_consume_settings
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver import celery_orders as orders
+from tests.support.receiver.celery_apps import order_jobs as orders
 from tests.support.repairs.scene import DEADLINE_S, scene
 
 MOST_ORDERS = 6

@@ -20,8 +20,8 @@ from receiver.app.worker import running_worker
 from receiver.settings import load_consume_settings
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver import flow_orders as orders
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.apps import chord_and_join_jobs as orders
+from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.repairs.scene import DEADLINE_S, scene
 
 KINDS = ("chord", "chord-in-chain", "chord-of-body", "named-chord-of-body", "after", "after-of-result")

@@ -26,7 +26,7 @@ from tests.support.database.lanes import PATIENT, closing
 from tests.support.database.servers import new_receiver
 from tests.support.database.session_variables import HARMLESS, names, worsen
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,

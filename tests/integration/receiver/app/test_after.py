@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from orbit.sdk import InvalidRequest
 from receiver import App, outbox
 from receiver.testing import run_tasks, submitted
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 app = App()
 calls = []

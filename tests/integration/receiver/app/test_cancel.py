@@ -12,8 +12,8 @@ from receiver.records.revocations.statements import FIND
 from receiver.testing import apply, make_event, run_tasks
 from receiver.testing.results import QUEUE_ID
 from tests.support.processes.waiting import until
-from tests.support.receiver import jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 LOOKUP = RevocationLookup("a", (make_target("key", "a"),), 0)
 

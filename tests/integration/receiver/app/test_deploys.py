@@ -11,7 +11,7 @@ from receiver.app.start import declare_schedules
 from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message, outcome, until_deliveries
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, until_deliveries
 
 
 async def start(variables, **options):
@@ -53,7 +53,9 @@ async def test_a_schedule_of_another_handler_or_a_paused_one_is_not_ended(variab
 async def test_results_of_an_unknown_type_are_kept_and_leave_the_process_ready(variables, shop):
     address = f"127.0.0.1:{free_port()}"
     async with (
-        ReceiverProcess("work", "tests.support.receiver.jobs:app", "--http", address, variables=variables) as process,
+        ReceiverProcess(
+            "work", "tests.support.receiver.apps.jobs:app", "--http", address, variables=variables
+        ) as process,
         OrbitClient.from_environment(variables) as client,
         httpx.AsyncClient() as http,
     ):
@@ -67,7 +69,7 @@ async def test_results_of_an_unknown_type_are_kept_and_leave_the_process_ready(v
 
 
 def work(release, variables):
-    return ReceiverProcess("work", f"tests.support.receiver.releases:{release}", variables=variables)
+    return ReceiverProcess("work", f"tests.support.receiver.apps.two_releases:{release}", variables=variables)
 
 
 async def test_a_new_process_stores_what_an_old_one_has_refused_without_a_delivery(variables, shop, platform_dsn):

@@ -9,8 +9,8 @@ from orbit.sdk import InvalidConfiguration, InvalidRequest
 from receiver import App
 from receiver.testing import run_tasks, submitted
 from tests.support.database.revealing import NEW_KEY, OLD_KEY, tables_with
-from tests.support.receiver import secret_jobs as jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.apps import secret_jobs as jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 SECRET = "correct-horse-battery-staple"
 KEYS = "RECEIVER_ENCRYPTION_KEYS"

@@ -12,7 +12,7 @@ from receiver.handler.router import NoRoute
 from receiver.inbox.outcome import HandlerFailed
 from receiver.quarantine import resubmission
 from receiver.testing import apply, run_tasks, submitted
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 NOTE = "INSERT INTO notes (task_key, said) VALUES ('', :said)"
 

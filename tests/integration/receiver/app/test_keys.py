@@ -11,8 +11,8 @@ from receiver import App, outbox
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.database.revealing import NEW_KEY, OLD_KEY
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import subscribe
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import subscribe
 
 app = App()
 order = app.task("order")(lambda payload: payload)

@@ -17,10 +17,10 @@ from tests.support.checkout import ROOT
 from tests.support.platform.spans import recording, span_id
 from tests.support.processes import linux
 from tests.support.processes.waiting import eventually, is_alive, until
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 from tests.support.sdk.unruly import line_of, noted
 
-APP = "tests.support.receiver.with_children:app"
+APP = "tests.support.receiver.apps.child_process_jobs:app"
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ async def test_a_signal_to_all_processes_drains(variables, tmp_path, which):
 @pytest.mark.long
 async def test_libraries_work_in_a_child_and_a_new_child_has_its_parents_code(variables, tmp_path):
     traced, spans = recording(tmp_path)
-    code = shutil.copy(ROOT / "tests/support/receiver/with_children.py", tmp_path / "deployed.py")
+    code = shutil.copy(ROOT / "tests/support/receiver/apps/child_process_jobs.py", tmp_path / "deployed.py")
     variables |= traced | {"APP_CONFIGURES": "dictConfig", "APP_LOG": str(tmp_path / "log")}
     async with working(variables, "--max-tasks-per-child", "1", app="deployed:app") as (process, client):
         code.write_text(code.read_text().replace('"first"', '"a later one"'))

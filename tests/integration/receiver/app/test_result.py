@@ -11,8 +11,8 @@ from sqlalchemy.orm import DeclarativeBase, Session
 
 from receiver.records.outbox import progress
 from receiver.testing import apply, make_event, run_tasks
-from tests.support.receiver import jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 RECEIPT = jobs.Receipt(Decimal("19.99"))
 

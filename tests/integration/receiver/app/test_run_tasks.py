@@ -10,8 +10,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from orbit.sdk import WorkerFailure
 from receiver import App, outbox
 from receiver.testing import TaskFailed, apply, make_event, run_tasks, run_tasks_sync, submitted
-from tests.support.receiver import jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 
 async def test_one_call_runs_a_chain_once(shop):

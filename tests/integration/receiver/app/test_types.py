@@ -11,7 +11,7 @@ from tests.support.checkout import ROOT
 
 @pytest.mark.long
 def test_mypy_reports_exactly_the_wrong_lines():
-    file = "tests/support/receiver/typed_app.py"
+    file = "tests/support/receiver/apps/typed_app.py"
     said = subprocess.run([sys.executable, "-m", "mypy", file], cwd=ROOT, capture_output=True, text=True, check=False)
     lines = enumerate((ROOT / file).read_text().splitlines(), 1)
     wrong = {number for number, line in lines if line.endswith("# wrong")}

@@ -16,10 +16,10 @@ from tests.support.platform.reviews import Floor, sweep_leases
 from tests.support.platform.rows import rows
 from tests.support.processes.shell import Shell
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
-APP = "tests.support.receiver.jobs:app"
+APP = "tests.support.receiver.apps.jobs:app"
 UNHEARD = Capability(handler="jobs.unheard", handler_version="v1", payload_version="v1")
 
 
@@ -60,7 +60,7 @@ async def test_the_attempts_outlast_a_provider_that_refuses_for_30_s(variables, 
     waits = await rows(node, "SELECT delay_ms FROM attempts WHERE task_id = :id ORDER BY epoch", id=task.task_id)
     assert len(waits) == 5
     assert sum(wait or 0 for (wait,) in waits) > 30_000
-    assert re.fullmatch(r"ConnectionRefusedError at tests/support/receiver/jobs\.py:\d+", task.cause)
+    assert re.fullmatch(r"ConnectionRefusedError at tests/support/receiver/apps/jobs\.py:\d+", task.cause)
     assert sum("raised ConnectionRefusedError" in line["message"] for line in process.log) == 5
     assert "private" not in f"{process.log}{process.noise}"
 

@@ -21,11 +21,11 @@ from receiver.testing import run_tasks
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import jobs
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
-from tests.support.receiver.relays import leader
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.relays import leader
 
-APP = "tests.support.receiver.jobs:app"
+APP = "tests.support.receiver.apps.jobs:app"
 
 
 @pytest.fixture
@@ -216,10 +216,10 @@ async def test_all_lacking_permissions_are_named_with_their_options(variables, t
 
 async def test_wrong_settings_are_refused_before_any_task_runs(variables, ran, shop):
     await shop.commit(jobs.unheard.statement(1, key="a"))
-    other_handler = variables | {"RECEIVER_HANDLER": "tests.support.receiver.jobs:ended"}
+    other_handler = variables | {"RECEIVER_HANDLER": "tests.support.receiver.apps.jobs:ended"}
     answers = await asyncio.gather(
         refused(variables),
-        refused(variables, "tests.support.receiver.jobs:ended"),
+        refused(variables, "tests.support.receiver.apps.jobs:ended"),
         refused(other_handler, APP),
         refused(variables | {"JOBS_CRON": "0 25 * * *"}, APP),
     )

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.django_celery.site import site  # noqa: F401 - a fixture
-from tests.support.receiver.looping import Project
+from tests.support.receiver.fixtures.database_loop_project import Project
 
 # ruff: noqa: F811 - fixtures
 
@@ -17,7 +17,7 @@ print(*(task.apply().result for task in [awaits, retries, returns_coroutine]))
 
 
 def project_of(site, **variables):
-    return Project(site.dsn, with_django=False, jobs="tests.support.receiver.aio_pool_jobs", **variables)
+    return Project(site.dsn, with_django=False, jobs="tests.support.receiver.celery_apps.aio_pool_jobs", **variables)
 
 
 @pytest.mark.parametrize(

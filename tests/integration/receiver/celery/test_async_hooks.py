@@ -9,7 +9,7 @@ from celery import Task
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from receiver import once
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

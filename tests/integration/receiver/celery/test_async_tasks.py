@@ -11,7 +11,7 @@ from sentry_sdk.integrations.celery import _wrap_task_call
 
 from receiver.celery.tracer import awaiting
 from receiver.handler.guard import NotAllowed
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

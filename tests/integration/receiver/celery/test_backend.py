@@ -7,8 +7,8 @@ from celery import chain, chord, group
 from celery.exceptions import ChordError
 
 from receiver.testing import run_tasks, run_tasks_sync
-from tests.support.receiver import celery_flows as flows
-from tests.support.receiver.celery_flows import add, alarm, echo, gather, length_of, once, text
+from tests.support.receiver.celery_apps import flow_jobs as flows
+from tests.support.receiver.celery_apps.flow_jobs import add, alarm, echo, gather, length_of, once, text
 
 
 @pytest.fixture(autouse=True)

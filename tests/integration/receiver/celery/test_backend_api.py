@@ -19,7 +19,7 @@ from receiver.celery.messages.conversion import MAX_MESSAGE_BYTES
 from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.handler.router import NoRoute
 from receiver.testing import apply, make_event
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 from toxiproxy import MySQLProxy, RefuseConnect
 
 # ruff: noqa: F811 - fixtures

@@ -12,11 +12,11 @@ from kombu.exceptions import OperationalError
 
 from orbit.protocol.json.values import new_id
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_controlled as controlled
-from tests.support.receiver import celery_flows as flows
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.celery_apps import flow_jobs as flows
+from tests.support.receiver.celery_apps import remote_control_jobs as controlled
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 NEW_TABLES = ("receiver_results", "receiver_joins", "receiver_members")
 CELERY_APP = {"RECEIVER_HANDLER": f"{controlled.__name__}:app"}

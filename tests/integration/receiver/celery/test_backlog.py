@@ -8,7 +8,7 @@ import pytest
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.process import message
 
 pytestmark = pytest.mark.long
 

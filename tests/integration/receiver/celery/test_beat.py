@@ -10,11 +10,11 @@ import pytest
 from celery.beat import PersistentScheduler
 
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import beat_jobs as jobs
-from tests.support.receiver.beat_observer import GAVE_UP, IN_CHARGE, Observer, stop
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import beat_jobs as jobs
+from tests.support.receiver.fixtures.beat_observer import GAVE_UP, IN_CHARGE, Observer, stop
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
-MODULE = "tests.support.receiver.beat_jobs"
+MODULE = "tests.support.receiver.celery_apps.beat_jobs"
 
 
 class Team(Observer):
@@ -202,7 +202,7 @@ async def test_a_separate_beat_only_warns_of_an_entry_that_a_worker_sends_too(te
         (("--scheduler", f"{MODULE}:Faulty"), {}, "needs --beat"),
         (("-B",), {"RECEIVER_ENCRYPT_ALL": "1", "RECEIVER_ENCRYPTION_KEYS": "A" * 43}, "name="),
         (("-B",), {"RECEIVER_ENCRYPT_ALL": "1"}, "--beat needs RECEIVER_ENCRYPTION_KEYS"),
-        ((), {"RECEIVER_BEAT": "1", "RECEIVER_HANDLER": "tests.support.receiver.jobs:app"}, "no Celery app"),
+        ((), {"RECEIVER_BEAT": "1", "RECEIVER_HANDLER": "tests.support.receiver.apps.jobs:app"}, "no Celery app"),
     ],
 )
 async def test_what_cannot_work_is_refused_at_the_start(team, options, variables, said):

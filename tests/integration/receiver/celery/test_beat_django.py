@@ -11,8 +11,8 @@ from tests.support.database.admin import named_rows, session
 from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.django_celery.site import PACKAGE, site  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.beat_observer import GAVE_UP, Observer, stop
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.beat_observer import GAVE_UP, Observer, stop
+from tests.support.receiver.fixtures.process import message
 
 pytestmark = pytest.mark.long
 

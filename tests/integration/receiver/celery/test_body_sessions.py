@@ -7,8 +7,8 @@ from celery import Task, signals
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
 from receiver.testing import HandlerWarning
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 # ruff: noqa: F811 - fixtures
 

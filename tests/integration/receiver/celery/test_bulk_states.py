@@ -6,7 +6,7 @@ import pytest
 from celery.backends.base import BaseKeyValueStoreBackend
 from pymysql.cursors import Cursor
 
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

@@ -7,8 +7,8 @@ from celery import chord, current_task, signals
 from celery.exceptions import ChordError
 
 from receiver.testing import run_tasks
-from tests.support.receiver import celery_flows as flows
-from tests.support.receiver.celery_flows import alarm, echo, gather
+from tests.support.receiver.celery_apps import flow_jobs as flows
+from tests.support.receiver.celery_apps.flow_jobs import alarm, echo, gather
 
 
 @pytest.fixture(autouse=True)

@@ -17,11 +17,11 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import ATTEMPT
 from receiver import once
 from tests.support.processes.waiting import until
-from tests.support.receiver import celery_keyed
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.receiver.celery_apps import concurrency_key_jobs
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 # ruff: noqa: F811 - fixtures
 
@@ -230,7 +230,7 @@ async def test_a_run_of_django_celery_beat_has_the_key_of_its_entry_or_header(si
 @pytest.mark.long
 async def test_tasks_wait_for_their_key_until_its_holder_is_killed(embedded, monkeypatch, tmp_path):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
-    options = {"app": f"{celery_keyed.__name__}:app", "CELERY_KEYED": str(tmp_path), "ORBIT_LEASE": "10s"}
+    options = {"app": f"{concurrency_key_jobs.__name__}:app", "CELERY_KEYED": str(tmp_path), "ORBIT_LEASE": "10s"}
     journal, names = tmp_path / "journal", ["first", "second", "third", "fourth"]
     journal.touch()
 
@@ -239,12 +239,12 @@ async def test_tasks_wait_for_their_key_until_its_holder_is_killed(embedded, mon
             return await process.ended()
 
     async with embedded.working(**options) as holder:
-        await to_thread(celery_keyed.work.delay, 7, "holder", hangs=True)
+        await to_thread(concurrency_key_jobs.work.delay, 7, "holder", hangs=True)
         await until(lambda: "holder" in journal.read_text())
         async with embedded.working(**options):
             for name in names:
-                await to_thread(celery_keyed.work.delay, 7, name)
-            await to_thread(celery_keyed.work.delay, 8, "other")
+                await to_thread(concurrency_key_jobs.work.delay, 7, name)
+            await to_thread(concurrency_key_jobs.work.delay, 8, "other")
             await until(lambda: "other" in journal.read_text())
             code, status = await command("status")
             assert (code, "Everything works" in status) == (0, True), status

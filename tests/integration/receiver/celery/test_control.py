@@ -12,9 +12,9 @@ import pytest
 from receiver import outbox
 from receiver.testing import submitted
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_controlled as jobs
-from tests.support.receiver.celery_controlled import app, ask
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import remote_control_jobs as jobs
+from tests.support.receiver.celery_apps.remote_control_jobs import app, ask
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 APP = f"{jobs.__name__}:app"
 PONG = {"w@one": {"ok": "pong"}}

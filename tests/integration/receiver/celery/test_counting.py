@@ -9,8 +9,8 @@ from kombu import Queue
 from kombu.exceptions import OperationalError
 
 from receiver.testing import run_tasks
-from tests.support.receiver import celery_controlled as jobs
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.receiver.celery_apps import remote_control_jobs as jobs
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 
 @pytest.fixture
@@ -64,6 +64,6 @@ async def test_only_reading_the_count_needs_the_database(channel, shop):
 async def test_with_django_a_task_counts_once_it_is_committed(shop):
     site = {"DJANGO_SETTINGS_MODULE": "tests.support.django_sending.settings", "SITE_DATABASE": shop.dsn}
     async with ReceiverProcess(
-        variables=site, module="tests.support.receiver.celery_counted", own_group=True
+        variables=site, module="tests.support.receiver.programs.print_queue_length", own_group=True
     ) as caller:
         assert await caller.ended() == (0, "0 1 1\n"), caller.noise

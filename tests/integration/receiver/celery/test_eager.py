@@ -14,8 +14,8 @@ from orbit.sdk import InvalidConfiguration
 from receiver import once
 from receiver.celery import joining
 from tests.support.database.revealing import OLD_KEY, tables_with
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 # ruff: noqa: F811 - fixtures
 

@@ -9,8 +9,8 @@ from celery.exceptions import ChordError
 from orbit.sdk import InvalidConfiguration
 from receiver.testing import run_tasks
 from tests.support.database.revealing import NEW_KEY, OLD_KEY, tables_with
-from tests.support.receiver import secret_jobs as jobs
-from tests.support.receiver.secret_jobs import CANVASES, echo, log_in
+from tests.support.receiver.apps import secret_jobs as jobs
+from tests.support.receiver.apps.secret_jobs import CANVASES, echo, log_in
 
 SECRET = "correct-horse-battery-staple"
 

@@ -20,9 +20,9 @@ from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import celery_ends as ends
-from tests.support.receiver.celery_ends import late, once, plain, watched
-from tests.support.receiver.process import message
+from tests.support.receiver.celery_apps import scripted_jobs as ends
+from tests.support.receiver.celery_apps.scripted_jobs import late, once, plain, watched
+from tests.support.receiver.fixtures.process import message
 
 long = pytest.mark.long
 

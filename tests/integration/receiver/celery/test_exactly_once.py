@@ -13,10 +13,10 @@ from celery import chain, chord
 from receiver.testing import run_tasks
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
-MODULE = "tests.support.receiver.celery_once"
+MODULE = "tests.support.receiver.celery_apps.exactly_once_jobs"
 
 
 @pytest.fixture

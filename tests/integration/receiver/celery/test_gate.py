@@ -13,10 +13,10 @@ from receiver.celery import app_of, joining
 from receiver.outbox.revoked import RevocationReader
 from receiver.testing import apply, run_tasks
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import ReceiverProcess, receiver_variables
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables
 
-MODULE = "tests.support.receiver.celery_gated"
+MODULE = "tests.support.receiver.celery_apps.revoke_and_limit_jobs"
 
 
 @pytest.fixture

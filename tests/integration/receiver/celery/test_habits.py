@@ -7,8 +7,8 @@ from asyncio import to_thread
 import pytest
 
 from tests.support.processes.waiting import is_alive, until
-from tests.support.receiver import celery_habits as habits
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
+from tests.support.receiver.celery_apps import side_effect_jobs as habits
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from asyncio import to_thread
 import pytest
 
 from tests.support.processes.waiting import until
-from tests.support.receiver import celery_hooked as hooked
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
+from tests.support.receiver.celery_apps import worker_hook_jobs as hooked
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables
 
 
 @pytest.fixture

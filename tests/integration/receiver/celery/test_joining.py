@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from receiver import Router
 from receiver.celery import joining
 from receiver.testing import apply, make_event, submitted
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 KINDS = {
     "session": Session,

@@ -22,8 +22,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from receiver.celery import joining
 from receiver.outbox.dsn_connections import DSNConnections
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 ONE_CONNECTION = {"pool_size": 1, "max_overflow": 0}
 

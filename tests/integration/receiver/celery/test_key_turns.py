@@ -9,9 +9,9 @@ from celery import group
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver import celery_turns
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import two_queue_jobs
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 # ruff: noqa: F811 - fixtures
 
@@ -47,15 +47,15 @@ async def test_a_task_of_an_idle_worker_gets_its_turn_in_the_backlog_of_another(
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", environments[0]["ORBIT_RECEIVER_DSN"])
     journal = tmp_path / "journal"
     journal.touch()
-    mail, later = celery_turns.mail.s("mail"), [celery_turns.bulk.s("later") for _ in range(LATER)]
+    mail, later = two_queue_jobs.mail.s("mail"), [two_queue_jobs.bulk.s("later") for _ in range(LATER)]
 
     async with AsyncExitStack() as workers:
         for queue, variables in zip(("bulk", "mail"), environments, strict=True):
-            command = ("work", f"{celery_turns.__name__}:app", "--queues", queue, "--concurrency", str(slots))
+            command = ("work", f"{two_queue_jobs.__name__}:app", "--queues", queue, "--concurrency", str(slots))
             worker = ReceiverProcess(*command, variables=variables | {"CELERY_TURNS": str(tmp_path)})
             await workers.enter_async_context(worker)
             await worker.logged(message("working"))
-        await to_thread(celery_turns.bulk.delay, "holder")
+        await to_thread(two_queue_jobs.bulk.delay, "holder")
         await until(lambda: "holder" in journal.read_text())
         await to_thread((group([mail]) if in_group else mail).delay)
         await eventually(accepted, lambda tasks: len(tasks) == 2)

@@ -18,10 +18,10 @@ from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_large as jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import large_value_jobs as jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 MIB = 1024 * 1024
 TEXT = "结果 '\\\" %s :name \U0001f600" * 20_000

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.django_celery.site import site  # noqa: F401 - a fixture
-from tests.support.receiver.looping import Project
+from tests.support.receiver.fixtures.database_loop_project import Project
 
 SEND = """
 for what in {calls}:

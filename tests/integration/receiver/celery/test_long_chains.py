@@ -7,7 +7,7 @@ from celery import chain, chord
 
 from receiver.repair.prune.chords import decode_for_search
 from tests.support.database.revealing import OLD_KEY
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

@@ -10,7 +10,7 @@ from receiver.celery.messages.conversion import build_announcement
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.testing import apply, make_event, run_tasks
-from tests.support.receiver import celery_flows as flows
+from tests.support.receiver.celery_apps import flow_jobs as flows
 
 
 @pytest.mark.parametrize(

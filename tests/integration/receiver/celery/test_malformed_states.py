@@ -6,7 +6,7 @@ import pytest
 from celery import Task, chord
 from celery.exceptions import ChordError, Ignore, Reject
 
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

@@ -15,8 +15,8 @@ from tests.support.browser import watched
 from tests.support.checkout import ROOT
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 pytestmark = pytest.mark.long
 

@@ -9,12 +9,12 @@ from tests.integration.receiver.celery.test_operating import SECRET, Bookshop
 from tests.integration.receiver.embedded.test_page import ANY_PORT, scrape, visitor
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.waiting_jobs import step
+from tests.support.receiver.apps.fixable_jobs import step
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.long
 
-JOBS = "tests.support.receiver.waiting_jobs"
+JOBS = "tests.support.receiver.apps.fixable_jobs"
 SEND = f"""
 from celery import chord, group
 from {JOBS} import load, report, shaky, stubborn

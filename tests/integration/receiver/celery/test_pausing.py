@@ -6,8 +6,8 @@ import pytest
 
 from tests.integration.receiver.celery.test_operating import bookshop  # noqa: F401 - a fixture
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 pytestmark = pytest.mark.long
 

@@ -9,9 +9,9 @@ from celery import chain
 from tests.support.database.admin import named_rows
 from tests.support.database.revealing import NEW_KEY, OLD_KEY
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_orders as orders
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import order_jobs as orders
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 pytestmark = pytest.mark.long
 

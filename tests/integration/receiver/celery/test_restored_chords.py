@@ -6,7 +6,7 @@ import pytest
 from celery import chord
 
 from receiver.testing import run_tasks
-from tests.support.receiver import celery_flows as flows
+from tests.support.receiver.celery_apps import flow_jobs as flows
 
 
 @pytest.mark.parametrize(

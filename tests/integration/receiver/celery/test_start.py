@@ -8,8 +8,8 @@ from receiver.celery.worker.preflight import NEWEST_TESTED
 from tests.integration.receiver.celery.test_work import ends, variables, working  # noqa: F401 - a fixture
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.process import message
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.process import message
 
 # ruff: noqa: F811 - the fixture
 

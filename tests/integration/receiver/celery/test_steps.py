@@ -12,7 +12,7 @@ from orbit.mysql.lane import Lane
 from receiver.flows import repairs
 from receiver.records.joins.states import COLUMNS, Join
 from receiver.testing import apply, make_event
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures
 

@@ -14,8 +14,8 @@ from receiver import Router
 from receiver.celery import app_of, joining
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.database.admin import disconnect
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 
 @pytest.fixture(autouse=True)

@@ -11,8 +11,8 @@ from orbit.runtime.settings import SettingsError
 from receiver.celery import joining
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 TABLES = ("receiver_outbox", "receiver_bodies", "receiver_revocations", "notes")
 NOTE = "INSERT INTO notes (task_key, said) VALUES ('', '')"

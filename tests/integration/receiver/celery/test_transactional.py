@@ -14,8 +14,8 @@ from receiver.celery.sending.transactional import find_lock_warnings
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 
 @pytest.fixture

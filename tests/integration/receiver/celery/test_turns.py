@@ -10,7 +10,7 @@ from receiver import App
 from tests.integration.receiver.celery.test_work import variables, working  # noqa: F401 - a fixture
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_jobs as jobs
+from tests.support.receiver.celery_apps import jobs
 
 STARTED = "SELECT handler_version FROM tasks JOIN attempts USING (task_id) WHERE tasks.queue_id = %s ORDER BY leased_at"
 

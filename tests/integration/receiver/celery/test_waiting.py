@@ -14,7 +14,7 @@ from receiver.celery.results.waiting import WaitHint
 from receiver.outbox.revoked import RevocationReader
 from receiver.records.revocations.statements import FIND_WITH_AWAITED
 from tests.support.database import admin
-from tests.support.receiver.celery_site import make_site, site  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 QUEUE_ID = "a" * 32
 

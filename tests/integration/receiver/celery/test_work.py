@@ -8,11 +8,11 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_jobs as jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, deliveries, message, outcome, receiver_variables
+from tests.support.receiver.celery_apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, outcome, receiver_variables
 
-APP = "tests.support.receiver.celery_jobs:app"
+APP = "tests.support.receiver.celery_apps.jobs:app"
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
         causes = (await client.list_task_causes()).causes
     assert [(one.handler, one.cause.partition(":")[0], one.open) for one in causes] == [
         ("jobs.crash", "EXIT_3", 1),
-        ("jobs.moody", "KeyError at tests/support/receiver/celery_jobs.py", 1),
+        ("jobs.moody", "KeyError at tests/support/receiver/celery_apps/jobs.py", 1),
     ]
     (started,) = await process.logged(message("working"))
     assert (started["concurrency"], started["processes"]) == (2, True)

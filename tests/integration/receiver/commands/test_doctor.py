@@ -12,12 +12,12 @@ from receiver.settings import load_consume_settings, load_settings
 from receiver.testing import make_event
 from tests.support.database import admin
 from tests.support.database.admin import session
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import cancelled_task
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import cancelled_task
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Api
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
@@ -100,7 +100,7 @@ async def test_a_paused_subscription_and_an_account_that_may_drop_are_warnings(
     await api.http.post(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}/pause")
     await receiver.sql("ALTER TABLE receiver_inbox ADD KEY by_date (accepted_at)")
     await receiver.sql("CREATE TABLE old_orders (id INT) ENGINE = MyISAM")
-    variables["RECEIVER_HANDLER"] = "tests.support.receiver.business:on_result"
+    variables["RECEIVER_HANDLER"] = "tests.support.receiver.handlers.shop_handler:on_result"
     await receiver.sql(f"CREATE ROLE `{role}`")
     try:
         await receiver.sql(f"GRANT DELETE, DROP ON `{run.database}`.* TO `{role}`")
@@ -123,7 +123,9 @@ async def test_only_an_account_without_a_handler_is_warned_that_it_may_delete(re
     await receiver.sql(f"GRANT DELETE ON `{run.database}`.* TO %s@'%%'", run.user)
     warning = ("warning", "server and tables", "the account may also DELETE")
     assert warning in await found(variables)
-    assert warning not in await found(variables | {"RECEIVER_HANDLER": "tests.support.receiver.business:on_result"})
+    assert warning not in await found(
+        variables | {"RECEIVER_HANDLER": "tests.support.receiver.handlers.shop_handler:on_result"}
+    )
 
 
 async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_dsn):

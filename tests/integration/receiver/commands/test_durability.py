@@ -11,9 +11,9 @@ import pytest
 from orbit.sandbox import MySQLServer
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import Api, Node
-from tests.support.receiver.bench import bench
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import receiver_variables, subscribe
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
 
 @pytest.mark.long

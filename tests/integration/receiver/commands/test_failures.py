@@ -16,16 +16,16 @@ from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import picky
-from tests.support.receiver.process import ReceiverProcess, deliveries, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, receiver_variables
+from tests.support.receiver.handlers import failing_handler
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api
-    from tests.support.receiver.bench import Bench
-    from tests.support.receiver.commands import Answer, Commands
+    from tests.support.receiver.fixtures.commands import Answer, Commands
+    from tests.support.receiver.fixtures.database import Bench
 
 
 @dataclass
@@ -108,10 +108,10 @@ async def shop(
     credentials: dict[str, Any],
     tmp_path: Path,
 ) -> Shop:
-    for table in picky.TABLES:
+    for table in failing_handler.TABLES:
         await receiver.sql(table)
     await receiver.sql("INSERT INTO broken VALUES ('order-%%', 0), ('other-%%', 1)")
-    variables["RECEIVER_HANDLER"] = f"{picky.__name__}:on_result"
+    variables["RECEIVER_HANDLER"] = f"{failing_handler.__name__}:on_result"
     narrowed = await narrow(platform_dsn, credentials, CONSUME)
     theirs = receiver_variables(tmp_path, url=variables["ORBIT_URL"], credentials=narrowed, dsn=receiver.dsns.run)
     return Shop(api, receiver, platform_dsn, ran, variables, variables | theirs)

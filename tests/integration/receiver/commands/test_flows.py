@@ -10,9 +10,9 @@ from orbit.mysql.statement import Statement
 from receiver.flows.reading import FlowReader
 from receiver.records.joins.states import COLUMNS
 from receiver.testing import run_tasks
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import receiver_variables, subscribe
-from tests.support.receiver.waiting_jobs import app, celery, load, load_once, report, step
+from tests.support.receiver.apps.fixable_jobs import app, celery, load, load_once, report, step
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
 
 class Desk:

@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 async def test_refused_events_are_found_repaired_stored_and_acknowledged(

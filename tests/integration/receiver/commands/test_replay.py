@@ -18,21 +18,21 @@ from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import moody
-from tests.support.receiver.process import cancelled_task, receiver_variables, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe
+from tests.support.receiver.handlers import misbehaving_handler
 
 
 @pytest.fixture
 async def join(tmp_path, node, credentials, receiver, api, monkeypatch):
     """Subscribe now, and return the variables of a receiver with a handler. Orbit's pages are short."""
     monkeypatch.setattr(service, "PAGE", 3)
-    for statement in moody.TABLES[:2]:
+    for statement in misbehaving_handler.TABLES[:2]:
         await receiver.sql(statement)
 
     async def subscribed():
         made = await subscribe(api, event_types=["task.cancelled", "task.needs_review", "task.succeeded"])
         given = {"url": node.base_url, "credentials": credentials, "dsn": receiver.dsns.admin, "subscription_id": made}
-        return receiver_variables(tmp_path, **given) | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"}
+        return receiver_variables(tmp_path, **given) | {"RECEIVER_HANDLER": f"{misbehaving_handler.__name__}:on_result"}
 
     return subscribed
 

@@ -10,13 +10,13 @@ from receiver.inbox.store import Store
 from receiver.records.body import without_result
 from receiver.testing import make_event
 from tests.support.processes.waiting import until
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
-from tests.support.receiver.repairs import buggy, fixed
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import ReceiverProcess, variables_without_orbit
+from tests.support.receiver.handlers.reprocess_handlers import buggy, fixed
 from tests.support.wire.events import QUEUE
 from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
-RUN = "reprocess --run fix --handler tests.support.receiver.repairs:"
+RUN = "reprocess --run fix --handler tests.support.receiver.handlers.reprocess_handlers:"
 
 
 @pytest.fixture

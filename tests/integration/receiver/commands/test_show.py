@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import variables_without_orbit
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import variables_without_orbit
 from tests.support.wire.events import TASK, an_event, an_id
 
 if TYPE_CHECKING:
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, retry
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 async def status(ran: Commands, variables: dict[str, str], *options: str) -> tuple[int, dict[str, Any]]:

@@ -13,16 +13,16 @@ from receiver.commands import tail
 from receiver.commands.tail import Tail
 from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.queries import Queries
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import ReceiverProcess, variables_without_orbit
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     import pytest
 
     from receiver.records.queries import StoredEvent
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 def numbers(events: list[StoredEvent]) -> list[int]:

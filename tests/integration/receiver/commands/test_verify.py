@@ -13,9 +13,9 @@ from receiver.inbox.outcome import EventConflict
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
 from tests.support.database.servers import ReceiverDSNs
-from tests.support.receiver.bench import NAME, Bench, bench
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import NAME, Bench, bench
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,

@@ -6,8 +6,8 @@ import pytest
 
 from tests.integration.receiver.test_django import SiteProcess
 from tests.support.database import admin
-from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 
 SETTINGS = """
 from tests.support.django_site.settings import DATABASES, SECRET_KEY

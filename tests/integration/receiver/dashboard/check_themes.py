@@ -9,7 +9,7 @@ from tests.support.browser import watched
 from tests.support.checkout import ROOT
 from tests.support.django_admin.site import PASSWORD, TASKS
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.troubled_jobs import charge, echo, ship
+from tests.support.receiver.celery_apps.failing_jobs import charge, echo, ship
 
 # ruff: noqa: F811 - the fixture
 

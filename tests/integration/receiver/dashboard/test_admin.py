@@ -10,8 +10,8 @@ import pytest
 from orbit.server.records.fence import LAST
 from tests.support.django_admin.site import SERVERS, TASKS, installed
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import receiver_variables
-from tests.support.receiver.troubled_jobs import charge, echo
+from tests.support.receiver.celery_apps.failing_jobs import charge, echo
+from tests.support.receiver.fixtures.process import receiver_variables
 
 PAGES = ("./", "list", "workers", "schedules", "machinery")
 

@@ -11,8 +11,8 @@ from receiver.records.state import DATABASE_ID
 from tests.support.browser import BIDI, SCREENSHOTS, watched
 from tests.support.django_admin.site import PASSWORD, TASKS, installed
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.beat_rows import JUST_RENEWED, write_entry, write_lease
-from tests.support.receiver.troubled_jobs import celery, charge, credit, echo, mail, ship
+from tests.support.receiver.celery_apps.failing_jobs import celery, charge, credit, echo, mail, ship
+from tests.support.receiver.fixtures.beat_rows import JUST_RENEWED, write_entry, write_lease
 
 pytestmark = pytest.mark.long
 

@@ -9,17 +9,18 @@ import pytest
 from receiver.dashboard import asgi_app
 from tests.support.browser import watched
 from tests.support.django_admin.site import TASKS, serving
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
-from tests.support.receiver.jobs import app
-from tests.support.receiver.troubled_jobs import charge, echo
+from tests.support.receiver.apps.jobs import app
+from tests.support.receiver.celery_apps.failing_jobs import charge, echo
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - the fixtures are imported
 
 MOUNT = TASKS.rstrip("/")
-GUNICORN = "gunicorn --no-control-socket --bind fd://{fd} tests.support.receiver.mounted:flask_app()"
+SITES = "tests.support.receiver.programs.mounted_dashboard"
+GUNICORN = f"gunicorn --no-control-socket --bind fd://{{fd}} {SITES}:flask_app()"
 SERVERS = {
-    "uvicorn": "uvicorn --fd {fd} --lifespan off --no-access-log --factory tests.support.receiver.mounted:fastapi_app",
+    "uvicorn": f"uvicorn --fd {{fd}} --lifespan off --no-access-log --factory {SITES}:fastapi_app",
     "preload": f"{GUNICORN} --preload --workers 2",
     "gevent": f"{GUNICORN} -k gevent",
 }
@@ -58,7 +59,7 @@ async def test_a_task_is_retried_in_a_browser(embedded, served, chromium, tmp_pa
     await asyncio.to_thread(charge.apply_async, (1041,), task_id="failing")
     async with (
         served(kind) as server,
-        embedded.working("-c", "1", app="tests.support.receiver.troubled_jobs:celery", BROKEN=str(broken)),
+        embedded.working("-c", "1", app="tests.support.receiver.celery_apps.failing_jobs:celery", BROKEN=str(broken)),
         server.visitor() as viewer,
         watched(chromium) as browser,
     ):

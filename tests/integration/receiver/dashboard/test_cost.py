@@ -7,8 +7,8 @@ from receiver.restore.lost_tasks import SPOT_CHECKS
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.troubled_jobs import credit, debit, echo
+from tests.support.receiver.celery_apps.failing_jobs import credit, debit, echo
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

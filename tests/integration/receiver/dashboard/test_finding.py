@@ -10,8 +10,8 @@ from celery import chord
 from receiver.commands.status import collect_status
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.troubled_jobs import celery, charge, echo, mail, send_order, unlock
+from tests.support.receiver.celery_apps.failing_jobs import celery, charge, echo, mail, send_order, unlock
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

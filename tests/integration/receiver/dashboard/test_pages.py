@@ -13,8 +13,18 @@ from receiver.dashboard import decisions
 from receiver.observe.tasks.state import DisplayState, Location
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.troubled_jobs import charge, credit, debit, echo, hand_over, linger, mail, ship, step
+from tests.support.receiver.celery_apps.failing_jobs import (
+    charge,
+    credit,
+    debit,
+    echo,
+    hand_over,
+    linger,
+    mail,
+    ship,
+    step,
+)
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

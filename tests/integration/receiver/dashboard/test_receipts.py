@@ -11,8 +11,8 @@ from receiver.observe.tasks.state import DisplayState
 from receiver.observe.tasks.summary import read_summary
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.receipt_jobs import endless, endless_in_app, load, reject, working
+from tests.support.receiver.apps.receipt_jobs import endless, endless_in_app, load, reject, working
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

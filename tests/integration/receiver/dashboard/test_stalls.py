@@ -14,8 +14,8 @@ from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.troubled_jobs import charge, credit, echo, hand_over, mail, shrug, step
+from tests.support.receiver.celery_apps.failing_jobs import charge, credit, echo, hand_over, mail, shrug, step
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

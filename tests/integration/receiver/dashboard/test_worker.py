@@ -12,15 +12,15 @@ from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, vi
 from tests.support.browser import watched
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import gated_jobs
-from tests.support.receiver.dashboard import Shown, desk  # noqa: F401 - a fixture
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
-from tests.support.receiver.troubled_jobs import charge, mail
+from tests.support.receiver.apps import gated_jobs
+from tests.support.receiver.celery_apps.failing_jobs import charge, mail
+from tests.support.receiver.fixtures.dashboard import Shown, desk  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 # ruff: noqa: F811 - the fixture
 
-APP = "tests.support.receiver.troubled_jobs:celery"
+APP = "tests.support.receiver.celery_apps.failing_jobs:celery"
 
 
 def shown(answer):

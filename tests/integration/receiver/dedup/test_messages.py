@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from receiver import first_time
 from tests.support.processes.waiting import wait_until
-from tests.support.receiver.once_sessions import Sessions, Word, shop, shop_dsn, url_of  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Sessions, Word, shop, shop_dsn, url_of  # noqa: F401
 
 WAITING = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'INSERT INTO %receiver_messages%'"
 

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from orbit.sdk.runner.current import ATTEMPT
 from receiver import App, first_time
-from tests.support.receiver.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
 
 def write(engine, word, **options):

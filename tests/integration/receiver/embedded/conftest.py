@@ -1,1 +1,1 @@
-from tests.support.receiver.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures

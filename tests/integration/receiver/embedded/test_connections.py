@@ -8,7 +8,7 @@ import pytest
 
 from orbit.sandbox.mysql.ports import free_port
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
+from tests.support.receiver.apps import jobs
 
 COUNT = "SELECT COUNT(*) AS open FROM performance_schema.processlist WHERE user = %s"
 

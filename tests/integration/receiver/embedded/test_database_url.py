@@ -6,8 +6,8 @@ import os
 import pytest
 
 from tests.support.processes.forked import python
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 SHOP = """
 import os

@@ -10,7 +10,7 @@ from orbit.server.records.migrate import head_revision
 from receiver.django.embedded import migrations
 from tests.integration.receiver.test_django import SITE, SiteProcess
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.process import message
 
 SEND = f"from {SITE}.wallets.tasks import credit; credit.delay('ada', 5)"
 

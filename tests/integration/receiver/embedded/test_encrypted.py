@@ -15,9 +15,9 @@ from tests.integration.receiver.embedded.test_page import ANY_PORT, visitor
 from tests.support.database.revealing import NEW_KEY, OLD_KEY, binary_log, reveals, tables_with
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import secret_jobs as jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import embedded, node_of, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.apps import secret_jobs as jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.embedded import embedded, node_of, own_database  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - the fixtures
 

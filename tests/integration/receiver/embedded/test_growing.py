@@ -16,8 +16,8 @@ from tests.support.contract.pages import Page
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import NodeProcess
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -16,8 +16,8 @@ from tests.integration.receiver.embedded.test_django_app import manage
 from tests.integration.receiver.embedded.test_node import charged
 from tests.integration.receiver.test_django import SITE, SiteProcess
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.embedded import command_line, node_of
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.embedded import command_line, node_of
+from tests.support.receiver.fixtures.process import message
 
 pytestmark = pytest.mark.long
 

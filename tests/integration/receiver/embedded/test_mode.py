@@ -7,10 +7,10 @@ import pytest
 
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import APP
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.embedded import APP
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 
 @pytest.fixture

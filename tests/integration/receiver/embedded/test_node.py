@@ -9,10 +9,10 @@ import httpx
 import pytest
 
 from tests.support.processes.waiting import eventually, is_alive
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import APP, command_line, node_of
-from tests.support.receiver.process import message
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.embedded import APP, command_line, node_of
+from tests.support.receiver.fixtures.process import message
 
 CONNECTIONS = "SELECT COUNT(*) AS open FROM performance_schema.processlist WHERE user = %s"
 
@@ -58,7 +58,7 @@ async def test_the_node_outlasts_the_drain_if_it_gets_the_signal_too(embedded, t
 
 @pytest.mark.long
 async def test_the_token_is_needed_and_is_left_nowhere(embedded, tmp_path):
-    app, report = "tests.support.receiver.embedded_spy:app", tmp_path / "report"
+    app, report = "tests.support.receiver.apps.node_token_jobs:app", tmp_path / "report"
     for _ in range(2):
         async with embedded.working("--log-level", "DEBUG", app=app, SPY_REPORT=str(report)) as worker:
             await eventually(lambda: to_thread(report.exists))

@@ -22,10 +22,10 @@ from tests.integration.receiver.test_django import PYTHON, SITE, SiteProcess
 from tests.support.browser import watched
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.embedded import APP, node_of
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.embedded import APP, node_of
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 pytestmark = pytest.mark.long
 
@@ -120,7 +120,7 @@ async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
 
 
 async def test_the_node_gives_its_pages_only_to_its_parent_and_loads_them_late(embedded, tmp_path):
-    app, report = "tests.support.receiver.embedded_spy:app", tmp_path / "report"
+    app, report = "tests.support.receiver.apps.node_token_jobs:app", tmp_path / "report"
 
     async def imported(module):
         return any(line.strip().endswith(f" {module}") for line in worker.noise)
@@ -189,7 +189,7 @@ async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(e
 
 
 async def test_a_result_that_waits_for_its_own_retry_is_no_failure(embedded, tmp_path):
-    app = "tests.support.receiver.celery_once:app"
+    app = "tests.support.receiver.celery_apps.exactly_once_jobs:app"
     send = f"from {app.partition(':')[0]} import flaky; flaky.delay('patient', 2, 2, 3600)"
     variables = embedded.variables | {"CELERY_ONCE": str(tmp_path)}
     await to_thread(subprocess.run, [sys.executable, "-c", send], env=os.environ | variables, check=True)

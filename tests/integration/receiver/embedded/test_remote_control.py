@@ -5,7 +5,7 @@ from asyncio import to_thread
 import pytest
 
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_controlled as jobs
+from tests.support.receiver.celery_apps import remote_control_jobs as jobs
 
 
 @pytest.mark.long

@@ -12,11 +12,11 @@ import pytest
 
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import message
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import message
 
-MODULE = "tests.support.receiver.forgetful"
+MODULE = "tests.support.receiver.celery_apps.retention_jobs"
 CELERY = f"{MODULE}:app"
 ARGUMENT = "a-customers-secret"
 ALARMS = {"events missing", "events lost for good", "missing events not checked", "old tasks not removed"}

@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import WAIT_S, message
+from tests.support.receiver.fixtures.process import WAIT_S, message
 
-CELERY = "tests.support.receiver.celery_jobs:app"
+CELERY = "tests.support.receiver.celery_apps.jobs:app"
 
 
 @pytest.mark.long

@@ -18,7 +18,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event, run_tasks, submitted
 from receiver.testing.results import QUEUE_ID
-from tests.support.receiver.joins import HELD, RELEASED, WAITS, app, flows, step, task  # noqa: F401
+from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, app, flows, step, task  # noqa: F401
 
 SCOPE = {"consumer_name": DEFAULT_NAME, "queue_id": QUEUE_ID}
 

@@ -5,7 +5,7 @@ import itertools
 
 from receiver.flows.outcome import MemberReport
 from tests.integration.receiver.flows.test_races import chord, ending
-from tests.support.receiver.joins import flows  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.joins import flows  # noqa: F401 - a fixture
 
 
 async def test_a_chord_that_has_sent_its_callback_leaves_no_blocked_row(flows):

@@ -24,7 +24,7 @@ from receiver.records.revocations.rows import make_target
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
-from tests.support.receiver.joins import RELEASED, app, flows, step, task  # noqa: F401
+from tests.support.receiver.fixtures.joins import RELEASED, app, flows, step, task  # noqa: F401
 
 pytestmark = pytest.mark.long
 

@@ -20,7 +20,7 @@ from receiver.records.revocations.rows import make_target
 from receiver.restore.replay import ReplayHandler
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
-from tests.support.receiver.joins import HELD, RELEASED, WAITS, flows, step, task  # noqa: F401
+from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, flows, step, task  # noqa: F401
 from toxiproxy.common.faults import CutBeforeCommit, DropCommitOk
 from toxiproxy.mysql.proxy import MySQLProxy
 

@@ -10,12 +10,12 @@ from msgspec import Raw
 from orbit.protocol.http.tasks import Resolution, ResolveTask
 from orbit.sdk import OrbitClient
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.joined_jobs import member, report
-from tests.support.receiver.joins import HELD, flows  # noqa: F401
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.apps.join_jobs import member, report
+from tests.support.receiver.fixtures.joins import HELD, flows  # noqa: F401
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
-APP = "tests.support.receiver.joined_jobs:app"
+APP = "tests.support.receiver.apps.join_jobs:app"
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, Version
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import INSERT_INBOX
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.bench import NAME, PATIENT, Bench
+from tests.support.receiver.fixtures.database import NAME, PATIENT, Bench
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes
 
 if TYPE_CHECKING:

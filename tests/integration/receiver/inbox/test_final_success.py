@@ -8,8 +8,8 @@ from receiver.handler.call import Handler
 from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
-from tests.support.receiver.bench import NAME
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.handlers import shop_handler
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id
 
 RESTORED = 1_000_004
@@ -17,11 +17,11 @@ RESTORED = 1_000_004
 
 @pytest.fixture
 async def orders(receiver):
-    await receiver.sql(business.TABLE)
+    await receiver.sql(shop_handler.TABLE)
     return receiver
 
 
-def store_of(bench, handler=business.on_result, name=NAME, **options):
+def store_of(bench, handler=shop_handler.on_result, name=NAME, **options):
     lane = bench.lane(bench.dsns.admin)
     return Store(lane, consumer_name=name, queue_id=QUEUE, on_result=Handler(handler), **options)
 
@@ -67,7 +67,7 @@ async def test_a_success_that_commits_meanwhile_counts(orders):
     begun, go_on = asyncio.Event(), asyncio.Event()
 
     async def slow(transaction, event):
-        await business.on_result(transaction, event)
+        await shop_handler.on_result(transaction, event)
         begun.set()
         await go_on.wait()
 

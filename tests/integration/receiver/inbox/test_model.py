@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver.inbox.outcome import EventConflict, VersionConflict
-from tests.support.receiver.bench import Bench, bench
+from tests.support.receiver.fixtures.database import Bench, bench
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from receiver.records.queries import Queries
-from tests.support.receiver.bench import NAME
+from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 async def test_events_are_listed_also_if_a_number_is_too_large_for_mysql(receiver: Bench) -> None:

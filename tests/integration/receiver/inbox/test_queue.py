@@ -15,14 +15,14 @@ from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
 from receiver.inbox.queue import Entry
 from tests.support.database.admin import session
-from tests.support.receiver.bench import PATIENT
+from tests.support.receiver.fixtures.database import PATIENT
 from tests.support.wire.events import an_event, an_id
 from toxiproxy.mysql.proxy import MySQLProxy
 
 if TYPE_CHECKING:
     from orbit.mysql.times import LaneTimes
     from orbit.protocol.events.event import Event
-    from tests.support.receiver.bench import Bench, Queue
+    from tests.support.receiver.fixtures.database import Bench, Queue
 
 FIRST = Applied(applied=True, duplicate=False)
 KNOWN = Applied(applied=True, duplicate=True)

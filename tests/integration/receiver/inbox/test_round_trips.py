@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver.inbox.outcome import Applied, VersionConflict
-from tests.support.receiver.bench import PATIENT, Bench
+from tests.support.receiver.fixtures.database import PATIENT, Bench
 from tests.support.wire.events import an_event
 from toxiproxy.mysql.proxy import MySQLProxy
 

@@ -12,7 +12,7 @@ from orbit.mysql.statement import Statement
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, NOT_NEWER
-from tests.support.receiver.bench import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, Bench
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.scraped import Scraped
-from tests.support.receiver.beat_rows import JUST_RENEWED, write_entry, write_lease
-from tests.support.receiver.dashboard import Desk, desk  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.beat_rows import JUST_RENEWED, write_entry, write_lease
+from tests.support.receiver.fixtures.dashboard import Desk, desk  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 # ruff: noqa: F811 - the fixture
 

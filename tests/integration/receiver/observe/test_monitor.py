@@ -29,9 +29,9 @@ from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     message,
@@ -41,7 +41,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 from tests.support.wire.flood import flood
 
 if TYPE_CHECKING:
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 @pytest.fixture

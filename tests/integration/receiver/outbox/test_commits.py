@@ -8,8 +8,8 @@ import pytest
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.outbox import poll_timer
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.relays import WAITS, written_elsewhere  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.relays import WAITS, written_elsewhere  # noqa: F401 - a fixture
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ import pytest
 
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.outbox import Application
-from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.relays import leader
+from tests.support.receiver.fixtures.outbox_application import Application
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.relays import leader
 
 
 def with_payload(text):

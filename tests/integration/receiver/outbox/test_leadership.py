@@ -14,10 +14,10 @@ from tests.support.database import admin
 from tests.support.database.reused import install
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.outbox import Application
-from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.relays import WAITS, Gate, gate, leader, locks, written_elsewhere  # noqa: F401
+from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.outbox_application import Application
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.relays import WAITS, Gate, gate, leader, locks, written_elsewhere  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("written_elsewhere")
 

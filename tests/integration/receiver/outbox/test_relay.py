@@ -21,9 +21,9 @@ from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
-from tests.support.receiver.outbox import Application
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
-from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader  # noqa: F401
+from tests.support.receiver.fixtures.outbox_application import Application
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.fixtures.relays import gap_locked, gate, is_claimed, leader  # noqa: F401
 from toxiproxy import DropCommitOk, End, MySQLProxy
 
 

@@ -21,7 +21,7 @@ from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.outbox.request import Options
 from receiver.testing import QUEUE_ID, apply, make_event, submitted, submitted_sync
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 ODD = {"text": "it's \\ 100% :name 结果 🙂 \0", "big": 10**30}
 

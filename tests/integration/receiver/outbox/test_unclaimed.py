@@ -17,7 +17,7 @@ from receiver.records.outbox import claims
 from receiver.records.outbox.claims import LOCKED_REASON, SendResult
 from receiver.records.outbox.states import RowState
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401
+from tests.support.receiver.fixtures.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401
 
 
 @pytest.fixture

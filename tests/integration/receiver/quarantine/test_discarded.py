@@ -12,7 +12,7 @@ from receiver.settings import load_consume_settings
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
-from tests.support.receiver.process import cancelled_task
+from tests.support.receiver.fixtures.process import cancelled_task
 
 SIZES = (2500, 7500)
 

@@ -17,13 +17,13 @@ from receiver.records import quarantine as table
 from receiver.records import view_sql
 from receiver.records.quarantine import QuarantineState
 from tests.support.processes.waiting import DEADLINE_S, until
-from tests.support.receiver.bench import NAME
+from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.quarantine.rows import QuarantineEntry
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 def opened(receiver: Bench, **scope: str) -> Quarantine:

@@ -11,7 +11,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session, sessionmaker
 
 from receiver import once
-from tests.support.receiver.once_sessions import Sessions, Word, shop, shop_dsn  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Sessions, Word, shop, shop_dsn  # noqa: F401
 
 
 def warned_lines(caplog):

@@ -9,7 +9,7 @@ from receiver.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.django_celery.site import PACKAGE
 from tests.support.django_once.site import DRIVER
-from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 
 PYTEST = "import django, pytest, sys; django.setup(); sys.exit(pytest.main(sys.argv[1:]))"
 OPTIONS = ("-q", "--tb=short", "--noconftest", "-c", "/dev/null", "--rootdir", ROOT, "-p", "no:cacheprovider")

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from receiver import App, once
 from receiver.celery import joining
 from receiver.testing import run_tasks_sync
-from tests.support.receiver.once_sessions import Base, Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Base, Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
 
 def kinds(quick, *others):

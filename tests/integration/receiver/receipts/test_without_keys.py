@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from receiver import once
-from tests.support.receiver.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
+from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
 
 def book(session, *, fails=False):

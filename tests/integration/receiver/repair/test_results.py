@@ -16,7 +16,7 @@ from tests.integration.receiver.commands.test_failures import shop  # noqa: F401
 from tests.support.database.admin import named_rows
 from tests.support.database.dump import dump, restore
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.process import message
 
 UNKNOWN = "0" * 32
 FENCE = "0_receiver_fence"

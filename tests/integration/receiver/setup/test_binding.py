@@ -22,9 +22,8 @@ from receiver.setup.binding import REBIND_ADVICE, bind
 from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import PATIENT
-from tests.support.receiver.business import TABLE, on_result
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import PATIENT
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -32,9 +31,10 @@ from tests.support.receiver.process import (
     outcome,
     until_deliveries,
 )
+from tests.support.receiver.handlers.shop_handler import TABLE, on_result
 from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
-HANDLER = {"RECEIVER_HANDLER": "tests.support.receiver.business:on_result"}
+HANDLER = {"RECEIVER_HANDLER": "tests.support.receiver.handlers.shop_handler:on_result"}
 NAME = {"RECEIVER_NAME": "shop"}
 
 

@@ -13,8 +13,8 @@ from orbit.mysql.errors import Kind, NotCommitted
 from receiver.records.schema import ddl, schema_sql
 from receiver.setup.install import InstallRefused, init
 from tests.support.database import admin
-from tests.support.receiver.bench import Bench
-from tests.support.receiver.commands import Commands
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.database import Bench
 from tests.support.wire.events import an_event
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ from receiver.records.migrate import STEPS, MigrationRefused, MigrationStep, mig
 from receiver.records.schema import ddl
 from receiver.setup.install import init
 from tests.support.database import admin
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.interrupted import MORE
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
+from tests.support.receiver.programs.pause_maintenance import MORE
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -74,7 +74,9 @@ async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -
 
 async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: ReceiverDSNs) -> None:
     variables = {"ORBIT_RECEIVER_DSN": old.admin.render()}
-    async with ReceiverProcess("migrate", variables=variables, module="tests.support.receiver.interrupted") as process:
+    async with ReceiverProcess(
+        "migrate", variables=variables, module="tests.support.receiver.programs.pause_maintenance"
+    ) as process:
         await process.logged(message("in the middle"))
         with pytest.raises(MigrationRefused, match="another migration of this database is still running"):
             await impatient(old.admin)

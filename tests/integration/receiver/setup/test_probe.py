@@ -10,7 +10,7 @@ import pytest
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from tests.support.database.binlog import log_position
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.bench import PATIENT, Bench
+from tests.support.receiver.fixtures.database import PATIENT, Bench
 from tests.support.timeouts import timing_out
 from tests.support.wire.events import an_event
 from toxiproxy import HoldCommit, MySQLProxy

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from orbit.mysql.errors import NotCommitted
 from receiver.setup.startup import DatabaseRefused, check_at_start, check_essentials
 from tests.support.database.servers import receiver_accounts
-from tests.support.receiver.bench import Bench, bench
+from tests.support.receiver.fixtures.database import Bench, bench
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:

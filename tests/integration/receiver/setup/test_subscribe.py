@@ -14,8 +14,8 @@ from receiver import Receiver
 from receiver.settings import DEFAULT_NAME, load_consume_settings, load_settings
 from receiver.setup.subscribe import subscribe, with_subscription
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.commands import Commands
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     outcome,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.platform.nodes import NodeProcess
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables, subscribe
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
 from orbit.sdk.events import consumer as consumers
 from orbit.sdk.events.handling import SetHandler
 from tests.support.database.admin import sql
-from tests.support.receiver.process import cancelled_task, deliveries, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, deliveries, subscribe
 
 
 @asynccontextmanager

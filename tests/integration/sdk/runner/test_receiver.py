@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 from orbit.sdk import Credentials, OrbitClient
 from tests.integration.examples.test_runner import run
 from tests.support.checkout import ROOT
-from tests.support.receiver.bench import bench
-from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
+from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
 
 if TYPE_CHECKING:
     from tests.support.database.servers import ReceiverDSNs

@@ -22,7 +22,7 @@ from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, NodeProcess, refusing_database
 from tests.support.processes.scraped import Scraped, documented
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Node

@@ -20,15 +20,15 @@ from tests.support.chaos.faults import FIRE_S
 from tests.support.chaos.history import UNCONFIRMED
 from tests.support.database.admin import disconnect
 from tests.support.processes.waiting import is_alive, until
-from tests.support.receiver.embedded import node_of
-from tests.support.receiver.process import message
+from tests.support.receiver.fixtures.embedded import node_of
+from tests.support.receiver.fixtures.process import message
 from toxiproxy import DarkLink, DelayCommitOk, Fault, Point
 
 if TYPE_CHECKING:
     from tests.support.chaos.embedded.world import EmbeddedWorld
     from tests.support.chaos.schedule import Planned
     from tests.support.chaos.world import Member
-    from tests.support.receiver.process import ReceiverProcess
+    from tests.support.receiver.fixtures.process import ReceiverProcess
 
 EVERY_S: Final = 3.0
 BETWEEN_COMMITS_S: Final = 0.2

@@ -21,7 +21,7 @@ from tests.support.chaos.schedule import plan
 from tests.support.chaos.shop import engine_of
 from tests.support.database.admin import sql
 from tests.support.processes.forked import python
-from tests.support.receiver.commands import ran
+from tests.support.receiver.fixtures.commands import ran
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,7 @@ from tests.support.chaos.embedded import app
 from tests.support.chaos.work import CALLS_VARIABLE
 from tests.support.chaos.world import Member, World
 from tests.support.database.admin import sql
-from tests.support.receiver.commands import ran
+from tests.support.receiver.fixtures.commands import ran
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

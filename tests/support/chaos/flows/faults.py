@@ -15,7 +15,7 @@ from tests.support.chaos.embedded.world import SIDE
 from tests.support.chaos.flows.app import REPLAY_VARIABLE
 from tests.support.database.admin import sql
 from tests.support.database.dump import dump, restore
-from tests.support.receiver.commands import ran
+from tests.support.receiver.fixtures.commands import ran
 from toxiproxy import HoldCommit
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from tests.support.chaos.flows.plans import Quirk, step_of
 from tests.support.database.admin import sql
 from tests.support.processes.forked import python
-from tests.support.receiver.commands import ran
+from tests.support.receiver.fixtures.commands import ran
 
 if TYPE_CHECKING:
     from tests.support.chaos.flows.world import FlowsWorld

@@ -29,7 +29,7 @@ from tests.support.chaos.history import UNCONFIRMED
 from tests.support.chaos.run import DRAIN_S, Run, cause, end_receivers
 from tests.support.chaos.schedule import plan
 from tests.support.database.admin import sql
-from tests.support.receiver.commands import ran
+from tests.support.receiver.fixtures.commands import ran
 
 if TYPE_CHECKING:
     from collections.abc import Callable

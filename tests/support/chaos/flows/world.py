@@ -12,7 +12,7 @@ from tests.support.chaos.flows import app
 from tests.support.chaos.shop import engine_of
 from tests.support.chaos.world import NODE
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.fixtures.process import receiver_variables
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -65,7 +65,7 @@ def test_if_only_our_backend_is_loaded_and_too_late_the_task_fails_with_advice()
 
 @pytest.mark.parametrize("middleware", [["__main__.sync_middleware"], pytest.param([], marks=long)], ids=str)
 def test_an_async_task_can_use_the_orm_of_django_under_asgi(tmp_path, middleware):
-    answers = output_of("-m", "tests.support.receiver.eager_asgi", str(tmp_path / "site.db"), *middleware)
+    answers = output_of("-m", "tests.support.receiver.programs.eager_task_site", str(tmp_path / "site.db"), *middleware)
     # Each count includes the view's own row, which the sync view has not committed yet.
     assert json.loads(answers) == {"sync": [2, 3], "async": [2, 3], "loops": 1}
 

@@ -16,7 +16,16 @@ from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcom
 from receiver.inbox.queue import InboxQueue
 from receiver.observe.tally import Tally
 from tests.support.processes.waiting import until
-from tests.support.receiver.scripted_store import DENIED, DOUBT, LOCKED, LOST, REFUSED, SILENT, TOO_LONG, Scripted
+from tests.support.receiver.stores.scripted_store import (
+    DENIED,
+    DOUBT,
+    LOCKED,
+    LOST,
+    REFUSED,
+    SILENT,
+    TOO_LONG,
+    Scripted,
+)
 from tests.support.wire.events import TASK, an_event, an_id
 
 WHO = {"event_id": an_id(1), "task_id": TASK, "task_version": 5, "delivery_attempt": 3}

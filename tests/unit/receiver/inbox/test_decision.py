@@ -16,7 +16,7 @@ from receiver.inbox.decision import (
     retry_delay,
 )
 from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome
-from tests.support.receiver.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, REFUSED, TOO_LONG
+from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, REFUSED, TOO_LONG
 
 DEADLOCK = NotCommitted(1213, Kind.RETRY, Stage.WORKING)
 NO_WAIT = NotCommitted(3572, Kind.RETRY, Stage.WORKING)

@@ -8,7 +8,7 @@ import pytest
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.inbox.health import IDLE_S, IN_DOUBT_MAX, Health, probe_delay
 from tests.support.processes.waiting import until
-from tests.support.receiver.scripted_store import LOCKED, REFUSED
+from tests.support.receiver.stores.scripted_store import LOCKED, REFUSED
 from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event, an_id
 

@@ -11,7 +11,7 @@ from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
 from receiver.inbox.queue import Entry, InboxQueue
 from tests.support.processes.waiting import until
-from tests.support.receiver.scripted_store import DENIED, DOUBT, LOCKED, REFUSED, TOO_LONG, Scripted
+from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, LOCKED, REFUSED, TOO_LONG, Scripted
 from tests.support.suspension import suspend
 from tests.support.wire.events import an_event, an_id
 

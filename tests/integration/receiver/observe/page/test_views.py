@@ -47,8 +47,8 @@ from receiver.restore.watch import LossWatch
 from receiver.settings import ConsumeSettings
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
-from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import (
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.sdk import EventConsumer
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 NOWHERE = DSN.parse("mysql://u:p@127.0.0.1:1/none", source="test")
 FAILURE = "KeyError at shop/results.py:41 in on_result"

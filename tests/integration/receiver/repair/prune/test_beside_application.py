@@ -14,8 +14,8 @@ from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import receiver_variables
 
 OLD = "UTC_TIMESTAMP(6) - INTERVAL 100 DAY"
 ROWS = {

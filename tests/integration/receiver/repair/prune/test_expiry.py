@@ -15,10 +15,10 @@ from receiver.repair.prune.leftovers import LeftoverCleanup
 from receiver.testing import run_tasks
 from tests.support.database.binlog import transaction_sizes
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_flows as flows
-from tests.support.receiver.celery_flows import add, echo, gather, length_of, text, unheard
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.celery_apps import flow_jobs as flows
+from tests.support.receiver.celery_apps.flow_jobs import add, echo, gather, length_of, text, unheard
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 MIB = 1024 * 1024
 

@@ -16,12 +16,12 @@ from tests.integration.receiver.repair.prune.test_retention import (  # noqa: F4
     site,
 )
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import celery_flows as flows
-from tests.support.receiver import jobs
-from tests.support.receiver.celery_flows import add, echo, gather
-from tests.support.receiver.commands import ran
-from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.celery_apps import flow_jobs as flows
+from tests.support.receiver.celery_apps.flow_jobs import add, echo, gather
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import receiver_variables
 
 with_celery = pytest.mark.parametrize("handler", [f"{flows.__name__}:app"], ids=["celery"])
 NEXT_YEAR_S = 365 * 24 * 3600

@@ -8,10 +8,10 @@ from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from receiver.records.outbox.rows import Outbox
 from receiver.repair.prune import leftovers
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
-from tests.support.receiver.process import receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import receiver_variables
 
 DAYS_AGO = "UTC_TIMESTAMP(6) - INTERVAL {} DAY".format
 

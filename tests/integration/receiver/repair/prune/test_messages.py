@@ -19,8 +19,8 @@ from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
-from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 MONTH = timedelta(days=30)
 
@@ -81,7 +81,7 @@ async def test_a_short_period_for_tasks_removes_no_young_message(receiver, varia
     answers = await ran("init --subscribe", "prune --older-than 1d --tasks", variables=variables)
     assert ([answer.code for answer in answers], await left(receiver)) == ([0, 0], {"old", "young"})
 
-    async with ReceiverProcess("work", "tests.support.receiver.jobs:app", variables=variables) as worker:
+    async with ReceiverProcess("work", "tests.support.receiver.apps.jobs:app", variables=variables) as worker:
         await worker.logged(message("old messages removed"), within_s=120)
     assert await left(receiver) == {"young"}
 

@@ -25,13 +25,13 @@ from receiver.repair.verify.reading import TableReader
 from receiver.repair.verify.rebuild import rebuild_views
 from receiver.repair.verify.rules import Scope
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.bench import NAME, PATIENT
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.database import NAME, PATIENT
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 LATER = datetime.now(UTC).replace(tzinfo=None) + timedelta(days=1)
 """Everything that the tests store is older than this."""
@@ -223,7 +223,9 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
     for number in range(1, 7):
         await receiver.store().apply(an_event(number, task_id=an_id(number, kind="c"), result="x" * 99))
     variables = {"ORBIT_RECEIVER_DSN": receiver.dsns.run.render()}
-    async with ReceiverProcess("prune", variables=variables, module="tests.support.receiver.interrupted") as process:
+    async with ReceiverProcess(
+        "prune", variables=variables, module="tests.support.receiver.programs.pause_maintenance"
+    ) as process:
         await process.logged(message("in the middle"))
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL

@@ -17,8 +17,8 @@ from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.dashboard import desk  # noqa: F401 - a fixture
-from tests.support.receiver.receipt_jobs import book, load, working
+from tests.support.receiver.apps.receipt_jobs import book, load, working
+from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

@@ -26,13 +26,13 @@ from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import jobs
-from tests.support.receiver.commands import ran
-from tests.support.receiver.library import engine_of
-from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+from tests.support.receiver.apps import jobs
+from tests.support.receiver.fixtures.commands import ran
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
-APP = "tests.support.receiver.jobs:app"
+APP = "tests.support.receiver.apps.jobs:app"
 NOTHING = Retention(finished=timedelta(0), failed=timedelta(0))
 ONLY_FAILED = Retention(finished=timedelta(0), failed=timedelta(days=1))
 

@@ -13,12 +13,12 @@ from receiver.repair.verify.examine import find_faults
 from receiver.repair.verify.reading import LARGE_EVENT_BYTES, PAGE_SIZE, TableReader
 from receiver.repair.verify.rebuild import rebuild_views
 from receiver.repair.verify.rules import Scope
-from tests.support.receiver.bench import NAME
+from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.fixtures.database import Bench
 
 SCOPE = Scope(NAME, QUEUE)
 ONE, SEVERAL, BIG = an_id(1, kind="c"), an_id(2, kind="c"), an_id(3, kind="c")

@@ -14,7 +14,7 @@ from orbit.server.records.tables import tasks
 from orbit.server.services.sums import add_up
 from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.support.database import admin
-from tests.support.receiver.process import subscribe
+from tests.support.receiver.fixtures.process import subscribe
 
 COPIED = (
     "namespace_id, application_id, queue_id, handler_version, payload_version, payload, recovery_safety,"

@@ -15,7 +15,7 @@ from tests.integration.server.web.pages.test_figures import REVIEW, model, page_
 from tests.integration.server.web.pages.test_views import expire
 from tests.support.database.admin import sql
 from tests.support.platform.history import add_ended
-from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 
 # ruff: noqa: F811 - the imported fixture is an argument

@@ -28,7 +28,7 @@ from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
 from tests.support.platform.history import RAISED, add_ended
 from tests.support.platform.nodes import Api, fresh_credentials, refusing_database
-from tests.support.receiver.process import cancelled_task, subscribe
+from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

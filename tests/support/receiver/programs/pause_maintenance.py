@@ -1,4 +1,4 @@
-"""A process that stops in the middle of a change of the tables: `python -m tests.support.receiver.interrupted WHAT`.
+"""A process that stops in the middle of a change of the tables. Its argument says where:
 
 migrate    after one of several steps
 prune      before the second COMMIT
@@ -19,7 +19,7 @@ from receiver.records import migrate
 from receiver.records.migrate import STEPS, MigrationStep
 from receiver.repair.prune import prune, removal
 from receiver.settings import load_dsn
-from tests.support.receiver.bench import NAME
+from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""A handler as users write it: `RECEIVER_HANDLER=tests.support.receiver.business:on_result`."""
+"""A handler as users write it: `RECEIVER_HANDLER=tests.support.receiver.handlers.shop_handler:on_result`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from receiver.settings import load_dsn
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 if TYPE_CHECKING:
     from orbit.sdk import Event

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.support.receiver import business
+from tests.support.receiver.handlers import shop_handler
 
 if TYPE_CHECKING:
     from orbit.sdk import Event
     from receiver.handler import Transaction
 
-TABLES = (business.TABLE, "CREATE TABLE broken (pattern VARCHAR(128) PRIMARY KEY, other BOOL NOT NULL DEFAULT 0)")
+TABLES = (shop_handler.TABLE, "CREATE TABLE broken (pattern VARCHAR(128) PRIMARY KEY, other BOOL NOT NULL DEFAULT 0)")
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
     """Count the results of an order, or fail with one of two causes."""
-    await business.on_result(transaction, event)
+    await shop_handler.on_result(transaction, event)
     found = await transaction.fetch("SELECT other FROM broken WHERE :key LIKE pattern", {"key": event.key})
     for (other,) in found:
         if other:

@@ -8,7 +8,7 @@ from sqlalchemy import text
 from orbit.mysql.dsn import DSN
 from orbit.sdk import WorkerFailure
 from receiver import App
-from tests.support.receiver.library import engine_of
+from tests.support.receiver.fixtures.manual_examples import engine_of
 
 _NOTE = "INSERT INTO notes (task_key, said) VALUES (:key, :said)"
 

@@ -5,7 +5,7 @@ import os
 from celery import Celery
 
 from receiver.celery import on_success
-from tests.support.receiver.celery_jobs import note
+from tests.support.receiver.celery_apps.jobs import note
 
 app = Celery("large", set_as_current=False, broker_transport="receiver.celery:Transport", backend="cache+memory://")
 app.conf.update(accept_content=["json", "pickle"], worker_concurrency=1)

@@ -7,7 +7,7 @@ from opentelemetry import trace
 from sqlalchemy import create_engine, text
 
 from receiver import App
-from tests.support.receiver import application_logs  # noqa: F401 - it configures logging and Sentry
+from tests.support.receiver.handlers import logging_application  # noqa: F401 - it configures logging and Sentry
 from tests.support.sdk import unruly
 
 RELEASE = "first"

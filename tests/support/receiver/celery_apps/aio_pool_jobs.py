@@ -16,7 +16,7 @@ from celery import Celery, Task
 from sentry_sdk.integrations.celery import _patch_build_tracer
 
 from receiver.celery.tracer.closure import wrap_task_function
-from tests.support.receiver.looping_jobs import async_engine
+from tests.support.receiver.celery_apps.database_loop_jobs import async_engine
 
 _celerys_tracer = celery.app.trace.build_tracer
 

@@ -10,7 +10,7 @@ from ast import literal_eval
 from celery import Celery, beat, chord, signals
 from celery.schedules import crontab
 
-from tests.support.receiver.beat_faults import happens
+from tests.support.receiver.celery_apps.beat_faults import happens
 
 EVERY_S = 0.2
 SECRET = "correct-horse"

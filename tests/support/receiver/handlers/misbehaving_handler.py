@@ -2,10 +2,10 @@
 
 import asyncio
 
-from tests.support.receiver import business
+from tests.support.receiver.handlers import shop_handler
 
 TABLES = (
-    business.TABLE,
+    shop_handler.TABLE,
     "CREATE TABLE moods (task_id CHAR(32) PRIMARY KEY, mood VARCHAR(32) NOT NULL)",
     "CREATE TABLE counters (id INT PRIMARY KEY, n INT NOT NULL)",
     "INSERT INTO counters VALUES (0, 0), (1, 0)",
@@ -28,7 +28,7 @@ _failed = set()
 
 
 async def on_result(transaction, event):
-    await business.on_result(transaction, event)
+    await shop_handler.on_result(transaction, event)
     for (mood,) in await transaction.fetch("SELECT mood FROM moods WHERE task_id = :id", {"id": event.task_id}):
         if mood == "raises":
             raise KeyError("secret")

@@ -1,4 +1,4 @@
-"""The dashboard of `troubled_jobs` in FastAPI and in Flask. Each logs in whoever opens /login."""
+"""The dashboard of `failing_jobs` in FastAPI and in Flask. Each logs in whoever opens /login."""
 
 import logging
 import os
@@ -12,7 +12,7 @@ from starlette.responses import RedirectResponse
 from werkzeug.middleware.dispatcher import DispatcherMiddleware
 
 from receiver.dashboard import asgi_app
-from tests.support.receiver.troubled_jobs import celery
+from tests.support.receiver.celery_apps.failing_jobs import celery
 
 sys.modules["django"] = None
 celery.conf.receiver_database_url = os.environ["SITE_DATABASE"]

@@ -11,7 +11,7 @@ from celery.exceptions import Reject
 
 from receiver import once
 from receiver.celery import app_of
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 celery = Celery(
     "receipts",

@@ -5,7 +5,7 @@ import asyncio
 import django
 from django.db import transaction
 
-from tests.support.receiver.celery_controlled import app, mail
+from tests.support.receiver.celery_apps.remote_control_jobs import app, mail
 
 
 def count():

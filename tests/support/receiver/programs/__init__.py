@@ -1,0 +1,1 @@
+"""Programs that tests start as separate processes, with `python -m` or in a web server."""
