@@ -5,7 +5,7 @@ Every process that imports `receiver` loads the extensions. So each imports its 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from receiver.handler.adapters import ADAPTERS
 
@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.protocol.http.permissions import Permission
     from orbit.runtime.shutdown import Shutdown
-    from receiver.app.definition import App
     from receiver.settings import ConsumeSettings
+
+AppT = TypeVar("AppT")
+"""Always `App`. It is a type parameter because `App` imports this module, which therefore cannot import `App`."""
 
 
 class StartRefused(Exception):
@@ -58,30 +60,30 @@ class Companion(Protocol):
         """Return a context that lasts from the worker's start until the end of its drain."""
 
 
-class Extension:
+class Extension(Generic[AppT]):
     """A framework. Its methods do nothing for an App that does not use it. They can raise SettingsError."""
 
-    def app_for(self, found: object) -> App | None:
+    def app_for(self, found: object) -> AppT | None:
         """Return the App that stands for one of the framework's objects, or None for any other object."""
 
-    def before_discovery(self, project: App) -> None:
+    def before_discovery(self, project: AppT) -> None:
         """Prepare a Django project's App, whose modules with tasks are about to be imported."""
 
-    def after_discovery(self, project: App) -> None:
+    def after_discovery(self, project: AppT) -> None:
         """Join a Django project's App, whose modules with tasks are imported."""
 
-    def add_tasks(self, app: App) -> None:
+    def add_tasks(self, app: AppT) -> None:
         """Give the App the tasks that the framework has got since the last call."""
 
-    def permissions(self, app: App) -> Collection[Permission]:
+    def permissions(self, app: AppT) -> Collection[Permission]:
         """Return what the credential of `receiver work` needs for the framework."""
         return ()
 
-    def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
+    def ignored(self, app: AppT, checked: Collection[str]) -> Iterable[IgnoredSetting]:
         """Return what the framework accepts although it was meant for us. Settings named in `checked` are left out."""
         return ()
 
-    def encryption_options(self, app: App) -> Mapping[str, object]:
+    def encryption_options(self, app: AppT) -> Mapping[str, object]:
         """Return the option `encrypted` of the framework's tasks, by their names."""
         return {}
 
@@ -89,14 +91,14 @@ class Extension:
         """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction."""
         return False
 
-    def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
+    def prepare_worker(self, app: AppT, options: WorkOptions) -> Companion | None:
         """Apply the framework's settings to the App's worker. Raises InvalidConfiguration."""
 
 
-EXTENSIONS: Final[list[Extension]] = []
+EXTENSIONS: Final[list[Extension[Any]]] = []
 
 
-def register(extension: Extension) -> None:
+def register(extension: Extension[Any]) -> None:
     """Let every App ask this extension."""
     EXTENSIONS.append(extension)
     ADAPTERS.append(extension.app_for)

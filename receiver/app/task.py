@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from functools import cache, cached_property, update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, overload
 
 from msgspec import UNSET
 
@@ -35,7 +35,7 @@ from receiver.records.outbox.progress import progress_parameters
 from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Sequence
 
     from sqlalchemy import Connection
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.protocol.json.decoding import Decoder
     from orbit.sdk.runner.handlers import RegisteredHandler
-    from receiver.app.definition import App
     from receiver.app.options import TaskOptions
     from receiver.handler.function import UserFunction
     from receiver.handler.transaction import SyncTransaction, Transaction
@@ -58,6 +57,28 @@ V = TypeVar("V")
 F = TypeVar("F")
 
 
+class TaskOwner(Protocol):
+    """What a task needs from the `App` that has defined it. `App` implements and documents these members."""
+
+    tasks: list[Task[Any, Any, Any]]
+
+    def on(self, name: str, /, *, state: Iterable[str]) -> Callable[[Callable[..., Any]], object]:
+        """Return a decorator that registers a result function for these states."""
+
+    def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
+        """Write a task into the outbox, in Django's open transaction."""
+
+    def _cancel_task(self, name: str, key: str, queue_id: str | None) -> None: ...
+
+    async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None: ...
+
+    def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]: ...
+
+    async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]: ...
+
+    def _receiver_name(self) -> str: ...
+
+
 class Task(Generic[T, R, F]):
     """A task's definition, with a payload of type T and a result of type R. Calling it calls the function itself."""
 
@@ -68,7 +89,7 @@ class Task(Generic[T, R, F]):
         def __call__(self, *arguments, **keywords):  # noqa: ANN002, ANN003, ANN204 - as the function's
             return self.__wrapped__(*arguments, **keywords)
 
-    def __init__(self, app: App, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
+    def __init__(self, app: TaskOwner, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
         update_wrapper(self, function, updated=())  # type: ignore[arg-type]
         self.name = name
         self._app, self._function = app, function

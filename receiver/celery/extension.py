@@ -18,7 +18,7 @@ _APP_MODULE: Final = "celery.app.base"
 """No Celery app can exist until this is imported."""
 
 
-class CeleryExtension(Extension):
+class CeleryExtension(Extension["App"]):
     """An App uses Celery if its attribute `celery` has a Celery app."""
 
     def app_for(self, found: object) -> App | None:

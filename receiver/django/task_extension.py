@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
 
 
-class DjangoTasksExtension(Extension):
+class DjangoTasksExtension(Extension["App"]):
     """A project uses `django.tasks` or its backport if it has the setting TASKS."""
 
     def before_discovery(self, project: App) -> None:
