@@ -55,8 +55,7 @@ lint: $(installed) ## Check style, types, imports between packages, and the plac
 	@ruff format --check .
 	@mypy
 	@python -m tests.support.misplaced_sql
-	@lint-imports pyproject.toml
-	@lint-imports --no-cache imports-at-start.toml  # a shared cache would hide the changes that the first run has seen
+	@lint-imports
 
 .PHONY: test
 test: $(installed) ## Run the tests on a real MySQL, four files at a time

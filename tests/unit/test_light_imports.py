@@ -1,4 +1,4 @@
-"""A process loads what it uses. imports-at-start.toml has the borders, but cannot see what a package's import runs."""
+"""A process loads what it uses. `.importlinter` has the borders, but cannot see what a package's import runs."""
 
 import ast
 import inspect
