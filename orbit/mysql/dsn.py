@@ -84,7 +84,7 @@ class DSN:
     password: str = field(repr=False)
     database: str | None
     ssl: SSLOptions = SSLOptions()
-    _login: Login | None = field(default=None, repr=False, compare=False)
+    _login: Login[DSN] | None = field(default=None, repr=False, compare=False)
     time_zone: str | None = None
 
     @classmethod

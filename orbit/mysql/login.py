@@ -14,13 +14,11 @@ import threading
 import time
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from weakref import WeakSet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from orbit.mysql.dsn import DSN
 
 ANSWER_S: Final = 10.0
 """A call of the source that takes longer is given up, and the next connection makes another one."""
@@ -28,6 +26,19 @@ MOST_CALLS: Final = 16
 """A thread cannot be ended. While so many calls hang, no other one is made."""
 
 _log: Final = logging.getLogger(__name__)
+
+
+class Account(Protocol):
+    """The part of a DSN that this module reads."""
+
+    @property
+    def user(self) -> str: ...
+
+    @property
+    def password(self) -> str: ...
+
+
+AccountT = TypeVar("AccountT", bound=Account)
 
 
 class _Call(NamedTuple):
@@ -39,13 +50,13 @@ class _Call(NamedTuple):
         return max(0.0, self.deadline - time.monotonic())
 
 
-class Login:
+class Login(Generic[AccountT]):
     """The DSN as its source has it now. Any thread and any event loop can use it.
 
     Connections that are opened at the same time share one call of the source. Each problem is logged once.
     """
 
-    def __init__(self, read: Callable[[], DSN], source: str, first: DSN, *, logs_changes: bool) -> None:
+    def __init__(self, read: Callable[[], AccountT], source: str, first: AccountT, *, logs_changes: bool) -> None:
         """`read` raises ValueError with a message that has no secrets. `first` stands in until it has answered."""
         self._read = read
         self._source = source
@@ -65,13 +76,13 @@ class Login:
         """Why the last answer may be out of date, or an empty text."""
         return self._silence if self._calls and not self._calls[-1].ended.done() else self._failure
 
-    def now(self) -> DSN:
+    def now(self) -> AccountT:
         """Ask the source, and block for at most ANSWER_S."""
         call = self._ask()
         wait([call.ended], call.left_s)
         return self._last
 
-    async def before(self, deadline: float) -> DSN:
+    async def before(self, deadline: float) -> AccountT:
         """Ask the source, and return before `deadline` (loop time). Safe to cancel."""
         call = self._ask()
         left_s = deadline - asyncio.get_running_loop().time()
@@ -125,11 +136,11 @@ class Login:
             _log.warning("%s; connecting with the earlier user and password", failure)
 
 
-def _account(dsn: DSN) -> bytes:
-    return f"{dsn.user}\0{dsn.password}".encode(errors="surrogatepass")
+def _account(account: Account) -> bytes:
+    return f"{account.user}\0{account.password}".encode(errors="surrogatepass")
 
 
-_all: Final[WeakSet[Login]] = WeakSet()
+_all: Final[WeakSet[Login[Any]]] = WeakSet()
 _starting = threading.Lock()
 
 

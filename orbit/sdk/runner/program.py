@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit.runtime.output import OutputFailed, write_lines
 from orbit.runtime.process.lifetime import is_finishing, keep_exit_code, say_error, show_crashes
@@ -16,25 +16,42 @@ from orbit.runtime.task_logs import name_tasks_on_consoles
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError
 from orbit.sdk.greenlets import separate_loops
-from orbit.sdk.runner.service import HARD_STOP_S, worker_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from orbit.protocol.limits import Limits
     from orbit.sdk.runner.counts import RunnerCounts
-    from orbit.sdk.runner.service import WorkerRunner
 
 _log: Final = logging.getLogger("orbit.sdk.runner.service")  # the name that applications have configured
 
 
-async def serve(runner: WorkerRunner, client: OrbitClient, drain_s: float) -> RunnerCounts:
+class Runner(Protocol):
+    """What this module needs of a `WorkerRunner`, whose methods `serve` and `main` call it."""
+
+    @property
+    def counts(self) -> RunnerCounts: ...
+
+    @property
+    def drained(self) -> bool: ...
+
+    @property
+    def closing_line(self) -> str: ...
+
+    async def run(self, client: OrbitClient) -> RunnerCounts: ...
+
+    async def halt(self) -> None: ...
+
+    def _begin_drain(self, drain_s: float) -> None: ...
+
+
+async def serve(runner: Runner, client: OrbitClient, drain_s: float) -> RunnerCounts:
     """See `WorkerRunner.serve`."""
     with shutdown_signals() as shutdown:
         return await serve_until(runner, client, shutdown, drain_s)
 
 
-async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
+async def serve_until(runner: Runner, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
     """Run a runner, and drain or halt it when `shutdown` says so. Safe to cancel, like `WorkerRunner.run`."""
     running = asyncio.create_task(runner.run(client), name="orbit-runner")
     asked = [
@@ -47,7 +64,7 @@ async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutd
             received = "" if shutdown.first is None else f"received {shutdown.first.name}; "
             running_now = f"running tasks: {runner.counts.running}; a second signal stops at once"
             _log.info("worker: %sdraining for at most %.0f s; %s", received, drain_s, running_now)
-            worker_of(runner).drain_within(drain_s)
+            runner._begin_drain(drain_s)  # noqa: SLF001 - hidden from users only
             await asyncio.wait([running, asked[1]], return_when=asyncio.FIRST_COMPLETED)
         if shutdown.hard.is_set():
             _log.warning("worker: received a second signal; stopping without waiting for handlers")
@@ -60,10 +77,11 @@ async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutd
 
 
 class Program:
-    """One call of `WorkerRunner.main`."""
+    """One call of `WorkerRunner.main`. `hard_stop_s` is the time that the process has to end after its drain."""
 
-    def __init__(self, runner: WorkerRunner, limits: Limits | None) -> None:
+    def __init__(self, runner: Runner, limits: Limits | None, hard_stop_s: float) -> None:
         self._runner, self._limits = runner, limits
+        self._hard_stop_s = hard_stop_s
         self._failed = False
         self._drained: bool | None = None
         """None until the closing line is printed."""
@@ -92,7 +110,7 @@ class Program:
         return code
 
     async def _main(self, variables: Mapping[str, str], drain_s: float, late: Callable[[int], int | None]) -> int:
-        with shutdown_signals(drain_s + HARD_STOP_S, late) as shutdown:
+        with shutdown_signals(drain_s + self._hard_stop_s, late) as shutdown:
             async with OrbitClient.from_environment(variables, limits=self._limits) as client:
                 try:
                     await serve_until(self._runner, client, shutdown, drain_s)

@@ -157,7 +157,11 @@ class WorkerRunner:
         """
         from orbit.sdk.runner.program import Program
 
-        return Program(self, self._registry.limits).main(variables, drain_s)
+        return Program(self, self._registry.limits, HARD_STOP_S).main(variables, drain_s)
+
+    def _begin_drain(self, drain_s: float) -> None:
+        """Like `stop`, but return at once."""
+        worker_of(self).drain_within(drain_s)
 
 
 def worker_of(runner: WorkerRunner) -> Worker:
