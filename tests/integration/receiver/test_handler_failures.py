@@ -47,7 +47,7 @@ CAUSES = {
 
 
 class Shop:
-    """An application with the moody handler, and its subscription."""
+    """An application with the misbehaving handler, and its subscription."""
 
     def __init__(self, bench, api, platform, variables, ran):
         self.ran = ran

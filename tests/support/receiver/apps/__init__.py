@@ -1,1 +1,1 @@
-"""Applications built on `receiver.App`, whose tasks the tests run. Some have a Celery app with the same tasks."""
+"""Applications built on `receiver.App`, whose tasks the tests run. Some modules also have a Celery app."""

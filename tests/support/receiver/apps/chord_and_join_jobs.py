@@ -1,4 +1,4 @@
-"""Flows of both kinds. Each task leaves a row in `steps` with its result, so one that has run twice leaves two."""
+"""A Celery chord and an App's join. Each task adds a row to `steps`, so one that has run twice leaves two."""
 
 import json
 
@@ -11,7 +11,7 @@ PARTS = ["a", "b", "c"]
 TOTAL = json.dumps(PARTS)
 
 celery = Celery(
-    "flow_orders",
+    "chord_and_join",
     broker_transport="receiver.celery:Transport",
     result_backend="receiver.celery:Backend",
     set_as_current=False,
@@ -25,12 +25,12 @@ def _note(tx, name, word):
     return word
 
 
-@celery.task(name="flow_orders.once", exactly_once=True, shared=False)
+@celery.task(name="chord_and_join.once", exactly_once=True, shared=False)
 def once(name, word, tx=None):
     return _note(tx, name, word)
 
 
-@celery.task(name="flow_orders.plain", shared=False)
+@celery.task(name="chord_and_join.plain", shared=False)
 def plain(name, word):
     return f"{name} {word}"
 
@@ -40,7 +40,7 @@ def plain_done(tx, event, result):
     _note(tx, *result.split())
 
 
-@celery.task(name="flow_orders.total", exactly_once=True, shared=False)
+@celery.task(name="chord_and_join.total", exactly_once=True, shared=False)
 def total(values, name, tx=None):
     return _note(tx, name, json.dumps([one.split()[-1] for one in values]))
 
@@ -50,13 +50,13 @@ def chord_of(name, **options):
     return chord(members, total.s(name), **options)
 
 
-@celery.task(name="flow_orders.fan_out", exactly_once=True, shared=False)
+@celery.task(name="chord_and_join.fan_out", exactly_once=True, shared=False)
 def fan_out(name, group_id=None, tx=None):
     _note(tx, name, "first")
     chord_of(name, **({"task_id": group_id} if group_id else {})).delay()
 
 
-@app.task("flow_orders.step")
+@app.task("chord_and_join.step")
 def step(words: list[str]) -> list[str]:
     return words
 

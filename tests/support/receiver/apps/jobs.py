@@ -1,4 +1,4 @@
-"""An App for `receiver work`. Each function for a result adds a row to `notes`, so a doubled call would show."""
+"""The App that most tests run. Each result function adds a row to `notes`, so a doubled call would show."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Tasks that leave receipts, for the fixture `desk`. Each step writes a row of `notes`."""
+"""A Celery app whose tasks have `once` steps, for the fixture `desk`. Each step adds a row to `notes`."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""An App whose bodies show when they have committed, and which worker holds a row."""
+"""An App whose `exactly_once` tasks update one row. One records its delay, and one holds the row's lock."""
 
 import os
 import time

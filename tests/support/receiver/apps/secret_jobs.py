@@ -1,4 +1,4 @@
-"""Tasks of Celery and of an App that handle a secret in every way that stores something.
+"""A Celery app and an App whose tasks handle a secret in every way that stores something.
 
 With SECRET_JOBS_PLAIN they lack the option, which shows that a search finds what it looks for. As a
 program, this sends them all with the secret that it is given, and checks what they come to.

@@ -1,4 +1,4 @@
-"""For type checkers only: they must report each line that is marked as wrong, and no other."""
+"""An App for type checkers only: they must report each line that is marked as wrong, and no other."""
 
 from dataclasses import dataclass
 from typing import assert_type

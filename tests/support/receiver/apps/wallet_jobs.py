@@ -1,4 +1,4 @@
-"""An App whose task adds a row for an order. A dump has one of the two tables before Orbit's, and one after them."""
+"""An App that credits bookings, for restores. In a dump, one of its tables comes before Orbit's and one after."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A Celery app with a task for each way to need a person. They misbehave while the file `BROKEN` exists."""
+"""A Celery app with a task for each failure that needs an operator. They fail while the file `BROKEN` exists."""
 
 import os
 import time

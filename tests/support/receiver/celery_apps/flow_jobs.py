@@ -1,4 +1,4 @@
-"""A Celery app with our result backend. Its tasks note their calls, and fail while their word is in `broken`."""
+"""A Celery app for chains, groups and chords. Its tasks note their calls, and fail while their word is in `broken`."""
 
 from celery import Celery, chord
 

@@ -1,4 +1,4 @@
-"""A Celery app without Django. Each body and each function for a result adds a row to `notes`."""
+"""The Celery app that most tests run, without Django. Each task and each result function adds a row to `notes`."""
 
 import asyncio
 import os

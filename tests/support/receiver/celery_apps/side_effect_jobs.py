@@ -1,4 +1,4 @@
-"""A Celery app whose tasks log, use what the import has made, and leave programs running."""
+"""A Celery app whose tasks log, use an event loop that was made at import, and leave subprocesses running."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""A handler that does for each task what the table `moods` says, after it has counted the result."""
+"""A handler that counts a result, and then raises, hangs or runs bad SQL, as the table `moods` says for the task."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A site of Django whose views call an async task eagerly. It serves itself with uvicorn, and prints each answer.
+"""A Django site whose views call an async task eagerly. It serves itself with uvicorn, and prints each answer.
 
 The arguments are the path of a new SQLite database, and the site's middleware.
 """

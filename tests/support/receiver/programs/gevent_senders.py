@@ -1,4 +1,7 @@
-"""Forty greenlets each send four tasks and a revocation, with default pools. Run it with `-m gevent.monkey`."""
+"""A program whose forty greenlets each send four tasks and a revocation. Run it with `-m gevent.monkey`.
+
+It uses the default connection pools.
+"""
 
 import os
 

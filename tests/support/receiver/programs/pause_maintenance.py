@@ -1,4 +1,4 @@
-"""A process that stops in the middle of a change of the tables. Its argument says where:
+"""The commands `migrate` and `prune`, which pause halfway so that a test can interrupt them there.
 
 migrate    after one of several steps
 prune      before the second COMMIT

@@ -1,4 +1,4 @@
-"""`receiver`, which makes a test wait neither for its check for lost events nor for the end of an outage."""
+"""The command `receiver`, which checks for lost events and for the end of an outage every 0.2 seconds."""
 
 from receiver.cli import main
 from receiver.inbox import health

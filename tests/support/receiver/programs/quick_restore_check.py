@@ -1,4 +1,4 @@
-"""`receiver`, with a check for lost events that does not make a test wait."""
+"""The command `receiver`, which checks every 0.2 seconds whether a restore has lost events."""
 
 from receiver.cli import main
 from receiver.restore import watch

@@ -1,4 +1,4 @@
-"""The receiver as a process that stops at a given point: `python -m tests.support.receiver.programs.stop_points POINT`.
+"""The receiver as a process that stops at the point that its first argument names.
 
 hold-after-commit  the store never returns after its commit
 gate               before its transaction, the store waits for the file $GATE/<event id>

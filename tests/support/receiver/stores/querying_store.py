@@ -1,4 +1,4 @@
-"""A wrong way to settle an unconfirmed COMMIT: a query instead of a repetition. Tests show how it fails."""
+"""A store that is wrong on purpose: it settles an unconfirmed COMMIT with a query instead of a repetition."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A store without a database. The test decides its answers."""
+"""A fake store without a database. The test decides its answers."""
 
 from __future__ import annotations
 
