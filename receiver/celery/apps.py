@@ -28,16 +28,16 @@ _APPS: Final[dict[Any, App]] = {}
 
 def on_success(task: Any) -> Callable[[F], F]:
     """Return a decorator for a function `(tx, event, result)`, which runs in the transaction that stores a success."""
-    return lambda function: _attach(task, True, function)
+    return lambda function: _register_result_function(task, True, function)
 
 
 def on_failure(task: Any) -> Callable[[F], F]:
     """Return a decorator for a function `(tx, event)`, for FAILED, CANCELLED and NEEDS_REVIEW, but not for a retry."""
-    return lambda function: _attach(task, False, function)
+    return lambda function: _register_result_function(task, False, function)
 
 
-def _attach(task: Any, success: bool, function: F) -> F:
-    RESULT_FUNCTIONS.append((task, success, function))
+def _register_result_function(task: Any, is_for_success: bool, function: F) -> F:
+    RESULT_FUNCTIONS.append((task, is_for_success, function))
     return function
 
 
@@ -57,24 +57,26 @@ def find_sending_app(message: Message) -> Any:
     kombu does not tell a transport, and apps share their connections. They also share their tasks by default, so the
     task's name is not enough. But a call has its app's id as `reply_to`, and a running task sends its next steps.
     """
-    apps, running = celery_apps(), get_current_worker_task()
-    calling = [one for one in apps if one.thread_oid == message["properties"].get("reply_to")]
-    working = [one for one in apps if running is not None and one is running.app]
-    ranked = [*calling, *working, *apps]
-    return next((one for one in ranked if message["headers"].get("task") in one.tasks), ranked[0] if apps else None)
+    apps, running_task = celery_apps(), get_current_worker_task()
+    callers = [app for app in apps if app.thread_oid == message["properties"].get("reply_to")]
+    task_owners = [app for app in apps if running_task is not None and app is running_task.app]
+    candidates = [*callers, *task_owners, *apps]
+    return next(
+        (app for app in candidates if message["headers"].get("task") in app.tasks), candidates[0] if apps else None
+    )
 
 
-def resolve_app_name(given: str) -> str:
+def resolve_app_name(app_option: str) -> str:
     """Return `module:name` of the app that `celery -A` finds for a name in another form. Raises SettingsError."""
     try:
-        found = find_app(given)
+        app = find_app(app_option)
     except Exception as error:  # noqa: BLE001 - the application's modules can do anything
-        if isinstance(error, AttributeError) and given in sys.modules:
-            raise SettingsError("--app", f"finds no Celery app in {given}; give it as module:name") from None
-        raise SettingsError(f"--app {given}", str(not_imported(error, given))) from None
-    for module in (given, f"{given}.celery", given.rpartition(".")[0]):
+        if isinstance(error, AttributeError) and app_option in sys.modules:
+            raise SettingsError("--app", f"finds no Celery app in {app_option}; give it as module:name") from None
+        raise SettingsError(f"--app {app_option}", str(not_imported(error, app_option))) from None
+    for module in (app_option, f"{app_option}.celery", app_option.rpartition(".")[0]):
         for name, value in getattr(sys.modules.get(module), "__dict__", {}).items():
-            if value is found:
+            if value is app:
                 return f"{module}:{name}"
     raise SettingsError("--app", "finds an app that has no name in its module; give it as module:name")
 

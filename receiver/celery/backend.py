@@ -36,9 +36,9 @@ from receiver.records.outbox.states import NEVER_S
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
-_OPEN_CHORDS_MOST: Final = 1000
+_MAX_OPEN_CHORDS: Final = 1000
 """Chords that are nested are open at the same time, and one whose sender has raised an exception stays open."""
-_RAISED: Final = "raised"
+_RAISED_FIELD: Final = "raised"
 """The member of a state that has the task's own exception, if a hook has replaced that with something else."""
 _IMPORTED_TOO_LATE: Final = (
     "the async task {} has not run, because apply() was called before anything of Result Inbox was imported; add"
@@ -61,7 +61,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_OPEN_CHORDS_MOST)
+        self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
         """For each chord that is being sent, how to write its size."""
         errbacks.intercept_inline_errbacks(self)
         bulk.install()
@@ -75,11 +75,11 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
         """
-        is_unseen = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
-        if is_unseen and awaiting.is_unstarted_coroutine(result) and uses_our_transport(self.app):
+        is_unhooked_eager_call = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
+        if is_unhooked_eager_call and awaiting.is_unstarted_coroutine(result) and uses_our_transport(self.app):
             result.close()
             raise EncodeError(_IMPORTED_TOO_LATE.format(request.task))
-        _note_end(task_id)
+        _note_task_ended(task_id)
         super().mark_as_done(task_id, result, request, *arguments, **options)
         if (collector := collecting.current_collector()) is not None and collector.celery_id == task_id:
             collector.has_succeeded = True
@@ -99,7 +99,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """
         collector = collecting.current_collector()
         keeps_success = collector is not None and collector.has_succeeded and self.app.current_task is not None
-        _note_end(task_id, failed=request is not None and not keeps_success)
+        _note_task_ended(task_id, failed=request is not None and not keeps_success)
         super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
         if collector is not None and collector.celery_id == task_id and isinstance(exc, BaseException):
             collector.error = exc
@@ -107,56 +107,58 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
         """See `mark_as_done`."""
-        _note_end(task_id)
+        _note_task_ended(task_id)
         return super().mark_as_retry(task_id, *arguments, **options)
 
     def mark_as_revoked(
         self, task_id: str, reason: str = "", request: Any = None, *arguments: Any, **options: Any
     ) -> None:
         """See `mark_as_done`. If the task's chain is a member of a chord, that fails. In Celery, it waits for ever."""
-        _note_end(task_id)
+        _note_task_ended(task_id)
         super().mark_as_revoked(task_id, reason, request, *arguments, **options)
         if getattr(request, "chain", None):
-            only_chords = {"store_result": False, "call_errbacks": False, "state": states.REVOKED}
-            super().mark_as_failure(task_id, TaskRevokedError(reason), request=request, **only_chords)
+            notify_chord_only = {"store_result": False, "call_errbacks": False, "state": states.REVOKED}
+            super().mark_as_failure(task_id, TaskRevokedError(reason), request=request, **notify_chord_only)
             members.fail_unreached_steps(self.app, request.chain)
 
     def _store_result(
         self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object
     ) -> object:
         """Raises EncodeError for a value that is too large, with which the tracer fails the task."""
-        row = self._row(task_id, result, state, traceback, request)
+        row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
-            running = collecting.current_collector()
-            age_s = running.age_s if running else None
+            running_collector = collecting.current_collector()
+            age_s = running_collector.age_s if running_collector else None
             own_connection.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
 
-    def _row(self, task_id: str, result: object, state: str, traceback: str | None, request: Any) -> BackendState:
+    def _build_state(
+        self, task_id: str, result: object, state: str, traceback: str | None, request: Any
+    ) -> BackendState:
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
             meta["root_id"] = getattr(request, "root_id", None)  # for the callback
         collector = collecting.current_collector()
         raised = collector.error if collector is not None and collector.celery_id == task_id else None
         if raised is not None and state in states.EXCEPTION_STATES and not self._is_exception(result):
-            meta[_RAISED] = failures.serialize_exception(raised)
+            meta[_RAISED_FIELD] = failures.serialize_exception(raised)
         serialized = self.encode(meta)
         if len(serialized) > MAX_MESSAGE_BYTES and state in states.EXCEPTION_STATES:
             error = self._exception_in(meta)
-            short = {
+            truncated = {
                 "result": error and failures.serialize_exception(error),
                 "traceback": failures.truncate_traceback(traceback),
             }
-            serialized = self.encode(meta | short)
+            serialized = self.encode(meta | truncated)
         elif len(serialized) > MAX_MESSAGE_BYTES and (size := len(self.encode(result))) > MAX_MESSAGE_BYTES:
             raise EncodeError(
                 f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the data"
                 " elsewhere, and return its key"
             )
-        is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
-        secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
+        is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
+        secondhand = not is_own_state or (collector is not None and collector.is_retry and state != states.SUCCESS)
         content = contents.encode_content(serialized, is_encrypted=encrypted.is_state_encrypted())
         return BackendState(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 
@@ -173,8 +175,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """Return the stored exception, or else the task's own, or else Celery's complaint about what is stored."""
         try:
             return self.exception_to_python(meta["result"])
-        except Exception as complaint:  # noqa: BLE001 - its class depends on what the application has stored
-            return self.exception_to_python(meta[_RAISED]) if _RAISED in meta else complaint
+        except Exception as decode_error:  # noqa: BLE001 - its class depends on what the application has stored
+            return self.exception_to_python(meta[_RAISED_FIELD]) if _RAISED_FIELD in meta else decode_error
 
     def _is_exception(self, result: object) -> bool:
         try:
@@ -190,18 +192,18 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
     def _get_task_meta_for(self, task_id: str) -> dict[str, Any]:
         result_id = stored_id(task_id)
-        if content := _collected(result_id):
+        if content := _collected_content(result_id):
             return self.meta_in(content)
         if content := bulk.read_content(result_id):
-            return self.meta_in(_whole(result_id, content))
+            return self.meta_in(_load_whole_content(result_id, content))
         return {"status": states.PENDING, "result": None}
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | str | None]:
         """Return the state for each key of `get_key_for_task` as `decode_result` takes it, or None if there is none."""
         ids = [stored_id(self._strip_prefix(key)) for key in keys]
         stored = dict(self.read(results.READ, ids))
-        found = [_collected(result_id) or stored.get(result_id) for result_id in ids]
-        return [None if content is None else _serialized_in(content) for content in found]
+        contents_by_key = [_collected_content(result_id) or stored.get(result_id) for result_id in ids]
+        return [None if content is None else _unpack_content(content) for content in contents_by_key]
 
     def get(self, key: bytes) -> bytes | str | None:
         """Like `mget`, for one key."""
@@ -239,8 +241,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         **_: object,
     ) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yield each of these tasks once it is ready. Raises Celery's TimeoutError."""
-        waiting = {stored_id(one): one for one in task_ids}
-        deadline, rounds = time.monotonic() + (math.inf if timeout is None else timeout), 0
+        waiting = {stored_id(task_id): task_id for task_id in task_ids}
+        deadline, polls = time.monotonic() + (math.inf if timeout is None else timeout), 0
         wait = WaitHint()
         while True:
             for result_id, content in self.read(results.READ_READY, list(waiting), states=tuple(READY_STATES)):
@@ -248,7 +250,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 if on_message is not None:
                     on_message(meta)
                 yield waiting.pop(result_id), meta
-            if not waiting or (rounds := rounds + 1) == max_iterations:
+            if not waiting or (polls := polls + 1) == max_iterations:
                 return
             if (left_s := deadline - time.monotonic()) <= 0:
                 raise self.TimeoutError(f"Operation timed out ({timeout})")
@@ -260,11 +262,11 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def read(self, query: str, ids: Sequence[str], **more: object) -> Iterator[tuple[str, str]]:
         """Yield the stored ids that a query of `results` finds, with their whole contents. Not for applications."""
         for result_id, content in bulk.read_in_batches(query, ids, **more):
-            yield result_id, _whole(result_id, content)
+            yield result_id, _load_whole_content(result_id, content)
 
     def meta_in(self, content: str) -> dict[str, Any]:
         """Return Celery's description of a task's state from a whole content. Not for applications."""
-        meta: dict[str, Any] = self.decode_result(_serialized_in(content))
+        meta: dict[str, Any] = self.decode_result(_unpack_content(content))
         return meta
 
     def _forget(self, task_id: str) -> None:
@@ -317,30 +319,30 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             lacks_failure = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_failure:
-                row = self._row(request.id, self.encode_result(result, state), state, None, request)
+                row = self._build_state(request.id, self.encode_result(result, state), state, None, request)
                 collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
             members.report_member(collector, request, succeeded=succeeded)
 
 
-def _note_end(task_id: str, *, failed: bool = False) -> None:
+def _note_task_ended(task_id: str, *, failed: bool = False) -> None:
     if (collector := collecting.current_collector()) is not None:
         collector.note_end(task_id, failed=failed)
 
 
-def _collected(result_id: str) -> str | None:
+def _collected_content(result_id: str) -> str | None:
     """A hook of the running task sees its end, as it would with any other backend."""
     collector = collecting.current_collector()
-    own = None if collector is None else collector.states.get(result_id)
-    return own.content if own and own.expires_s else None
+    state = None if collector is None else collector.states.get(result_id)
+    return state.content if state and state.expires_s else None
 
 
-def _serialized_in(content: str) -> bytes | str:
+def _unpack_content(content: str) -> bytes | str:
     if contents.has_ciphertext(content):
         note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
     return contents.decode_content(content)
 
 
-def _whole(result_id: str, content: str) -> str:
+def _load_whole_content(result_id: str, content: str) -> str:
     if not (parts := results.referenced_parts(content)):
         return content
     rows = own_connection.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})
@@ -352,6 +354,6 @@ def _whole(result_id: str, content: str) -> str:
 def is_used_by(celery: Any) -> bool:
     """Whether a Celery app has this backend. Unlike `celery.backend`, this makes no instance of another one."""
     with suppress(ImproperlyConfigured, ImportError):
-        found, _ = backends.by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)
-        return isinstance(found, type) and issubclass(found, Backend)
+        backend_class, _ = backends.by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)
+        return isinstance(backend_class, type) and issubclass(backend_class, Backend)
     return False

@@ -30,11 +30,11 @@ def dsn_from_settings(celery: Any) -> str | None:
         url = url.strip()  # one from a file of secrets often ends in a line break
     if not url or is_django_app_configured():
         return None
-    return _translate(url) if url.__hash__ else _translate.__wrapped__(url)
+    return _url_to_dsn(url) if url.__hash__ else _url_to_dsn.__wrapped__(url)
 
 
 @lru_cache(maxsize=16)
-def _translate(url: object) -> str:
+def _url_to_dsn(url: object) -> str:
     from receiver.config.url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
 
     dsns_from_celery.add(dsn := dsn_of_url(url))
@@ -49,13 +49,13 @@ def dsn_variable_from_celery(variables: Mapping[str, str]) -> dict[str, str]:
     dsn = _dsn_of_process()
     if dsn is None:
         return {}
-    given = Environment(variables).optional_secret(DSN_VARIABLE)
-    if given is None:
+    environment_dsn = Environment(variables).optional_secret(DSN_VARIABLE)
+    if environment_dsn is None:
         return {DSN_VARIABLE: dsn}
-    if given != dsn:
+    if environment_dsn != dsn:
         from orbit.mysql.dsn import DSN
 
-        if DSN.parse(given, source=DSN_VARIABLE).database != DSN.parse(dsn).database:
+        if DSN.parse(environment_dsn, source=DSN_VARIABLE).database != DSN.parse(dsn).database:
             raise SettingsError(DSN_VARIABLE, f"is not the database in Celery's setting {URL_SETTING}; unset it")
     return {}
 
@@ -76,15 +76,15 @@ def environment_for_app(celery: Any) -> dict[str, str]:
 
     Raises SettingsError and InvalidDSN.
     """
-    found = dsn_variable_from_celery(os.environ)
-    if found and advice.program is None:
-        advice.name_app(_name_of(celery))
-    return {**os.environ, **found}
+    dsn_variable = dsn_variable_from_celery(os.environ)
+    if dsn_variable and advice.program is None:
+        advice.name_app(_import_name_of(celery))
+    return {**os.environ, **dsn_variable}
 
 
 def _dsn_of_process() -> str | None:
     if len(dsns := _dsns_of_apps()) > 1:
-        _collect_once(frozenset(dsns))
+        _collect_garbage_once(frozenset(dsns))
         dsns = _dsns_of_apps()
     if len(dsns) > 1:
         raise SettingsError(
@@ -96,7 +96,7 @@ def _dsn_of_process() -> str | None:
 
 
 @lru_cache(maxsize=1)
-def _collect_once(_conflict: frozenset[str]) -> None:
+def _collect_garbage_once(_conflict: frozenset[str]) -> None:
     """Celery lists an app until it is collected, such as that of an earlier test. This is too slow for each task."""
     gc.collect()
 
@@ -106,7 +106,7 @@ def _dsns_of_apps() -> dict[str, str]:
     return {dsn: str(app.main) for app in list(_get_active_apps()) if (dsn := dsn_from_settings(app))}
 
 
-def _name_of(celery: Any) -> str:
+def _import_name_of(celery: Any) -> str:
     """Return `module:name`, or a placeholder for an app that a factory has made."""
     for module_name, module in list(sys.modules.items()):
         # The exact type, because a look at a lazy module would import it.

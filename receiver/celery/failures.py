@@ -16,11 +16,11 @@ from orbit.runtime.exceptions import class_name, line_among, members, portable, 
 REQUEUE_PAUSE_S: Final = 1.0
 """Without a pause, a task that is always rejected would fill the database."""
 
-_TEXT_MOST: Final = 4000
-_MESSAGE_MOST: Final = 1000
-_ARGUMENTS_MOST: Final = 20
+_MAX_TEXT_LENGTH: Final = 4000
+_MAX_MESSAGE_LENGTH: Final = 1000
+_MAX_ARGUMENTS: Final = 20
 
-_own_functions: Final[set[CodeType]] = set()
+_task_functions: Final[set[CodeType]] = set()
 """The functions of tasks, and the methods that a task's class defines itself."""
 _run_methods: Final[set[CodeType]] = set()
 """The method `run` of each task, which can be inherited."""
@@ -33,12 +33,12 @@ class Discarded(Exception):
 def failure_details(error: BaseException) -> dict[str, str]:
     """Return what Orbit stores of any task's exception, for its page and its count of causes."""
     described = traceback.TracebackException.from_exception(error)
-    lines = "".join(line[:_MESSAGE_MOST].rstrip("\n") + "\n" for line in described.format())
+    lines = "".join(line[:_MAX_MESSAGE_LENGTH].rstrip("\n") + "\n" for line in described.format())
     return {
         "exception": class_name(error),
-        "line": portable(_line_of(error)),
-        "message": _as_utf8(str(described))[:_MESSAGE_MOST],
-        "traceback": _as_utf8(lines)[-_TEXT_MOST:],
+        "line": portable(_failing_line(error)),
+        "message": _as_utf8(str(described))[:_MAX_MESSAGE_LENGTH],
+        "traceback": _as_utf8(lines)[-_MAX_TEXT_LENGTH:],
     }
 
 
@@ -48,7 +48,7 @@ def register_task_code(task: Any) -> None:
         return
     for name, value in vars(task.__class__).items():
         if name != "__call__" and type(value) in (FunctionType, staticmethod):  # `isinstance` would evaluate a proxy
-            _own_functions.update(_code_of(value))
+            _task_functions.update(_code_of(value))
     _run_methods.update(_code_of(task.run))
 
 
@@ -57,11 +57,11 @@ def _code_of(function: Any) -> list[CodeType]:
     return [] if code is None else [code]
 
 
-def _line_of(error: BaseException) -> str:
+def _failing_line(error: BaseException) -> str:
     """Like `line_of`, but without the callers of the task's own code."""
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
-    starts = (index for known in (_own_functions, _run_methods) for index, code in enumerate(codes) if code in known)
+    starts = (index for known in (_task_functions, _run_methods) for index, code in enumerate(codes) if code in known)
     return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[next(starts, 0) :]])
 
 
@@ -75,36 +75,36 @@ def serialize_exception(error: BaseException) -> dict[str, object]:
 
     Its arguments are shortened one by one, because its class may need all of them.
     """
-    args = [_short_argument(argument) for argument in ensure_serializable(error.args[:_ARGUMENTS_MOST], json.dumps)]
-    kind = type(error)
-    return {"exc_type": kind.__qualname__, "exc_module": kind.__module__, "exc_message": args}
+    args = [_truncate_argument(argument) for argument in ensure_serializable(error.args[:_MAX_ARGUMENTS], json.dumps)]
+    error_class = type(error)
+    return {"exc_type": error_class.__qualname__, "exc_module": error_class.__module__, "exc_message": args}
 
 
-def _short_argument(argument: object) -> object:
-    if len(json.dumps(argument)) <= _TEXT_MOST:
+def _truncate_argument(argument: object) -> object:
+    if len(json.dumps(argument)) <= _MAX_TEXT_LENGTH:
         return argument
-    return argument[:_MESSAGE_MOST] if isinstance(argument, bytes) else truncate_text(str(argument))
+    return argument[:_MAX_MESSAGE_LENGTH] if isinstance(argument, bytes) else truncate_text(str(argument))
 
 
 def truncate_text(text: str) -> str:
     """Return the beginning of a text, and say how much is left out."""
-    left_out = len(text) - _TEXT_MOST
-    return f"{text[:_TEXT_MOST]}... ({left_out} more characters)" if left_out > 0 else text
+    left_out = len(text) - _MAX_TEXT_LENGTH
+    return f"{text[:_MAX_TEXT_LENGTH]}... ({left_out} more characters)" if left_out > 0 else text
 
 
 def truncate_traceback(text: str | None) -> str | None:
     """Return both ends of a long traceback. Its end alone may be nothing but the exception's message."""
-    if text is None or len(text) <= 2 * _TEXT_MOST:
+    if text is None or len(text) <= 2 * _MAX_TEXT_LENGTH:
         return text
-    return f"{truncate_text(text[:-_TEXT_MOST])}\n{text[-_TEXT_MOST:]}"
+    return f"{truncate_text(text[:-_MAX_TEXT_LENGTH])}\n{text[-_MAX_TEXT_LENGTH:]}"
 
 
 def failure_outcome(error: Exception) -> dict[str, object]:
     """Return the `end` that announces a failure. It has the exception in the form of Celery's result backends."""
     exception = serialize_exception(error)
-    where = "".join(traceback.format_tb(error.__traceback__))[-_TEXT_MOST:]
+    traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
     # As text within the text, because a task's payload may not have every string that an exception can have.
-    described = json.dumps({"exception": exception, "traceback": where})
+    described = json.dumps({"exception": exception, "traceback": traceback_text})
     # A worker of 0.5.0 only knows `state` and `code`, and reports a WorkerLostError with them.
     return {"state": "FAILED", "code": "TASK_RAISED", "error": described}
 

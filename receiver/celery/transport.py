@@ -21,19 +21,19 @@ from receiver.celery.sending.unsupported import Features, NotOffered
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
 
-_MAILBOX: Final = ".pidbox"
+_MAILBOX_SUFFIX: Final = ".pidbox"
 """How kombu ends the names of remote control's exchanges and queues."""
 
-_CONSUMING: Final = (
+_CANNOT_CONSUME: Final = (
     "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on the dashboard"
     " instead of through events, and use a result backend other than rpc://"
 )
-_BROADCAST: Final = "the outbox cannot send a task to all workers: use a remote control command of your own"
-_CLIENT: Final = (
+_CANNOT_BROADCAST: Final = "the outbox cannot send a task to all workers: use a remote control command of your own"
+_NO_REDIS_CLIENT: Final = (
     "the outbox has no client of Redis: for the length of a queue, use queue_declare(name).message_count, or the metric"
     " receiver_tasks_waiting of `receiver work --http`"
 )
-_PURGING: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
+_CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
 pools.grow_on_demand()
 
@@ -54,14 +54,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
             advice = "switch off task_send_sent_event, and use the dashboard and metrics"
             warnings.warn(f"the outbox drops Celery's events; {advice}", RuntimeWarning, stacklevel=1)
-        elif is_broadcast and exchange.endswith(_MAILBOX):
+        elif is_broadcast and exchange.endswith(_MAILBOX_SUFFIX):
             from receiver.celery.control import client  # most senders never need it
 
             client.publish_command(celery, exchange, message)
         elif message["headers"].get("task") is None:
             raise NotOffered(f"the outbox only takes tasks, with task_protocol=2. {own_queues.advice(celery)}")
         elif is_broadcast:
-            raise NotOffered(_BROADCAST)
+            raise NotOffered(_CANNOT_BROADCAST)
         else:
             self._publish_task(celery, message, exchange, routing_key)
 
@@ -73,9 +73,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
-        sent = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
+        first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
-            writing.publish(celery, message | {"queue": queue, **sent})
+            writing.publish(celery, message | {"queue": queue, **first_sent_fields})
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 
@@ -89,8 +89,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Any:
         """Accept any queue. A passive declaration is only made for its count, so it counts at once."""
-        if queue and queue.endswith(_MAILBOX) and ".reply." not in queue:  # `celery worker` declares its mailbox
-            raise NotOffered(as_typed(_CONSUMING))
+        if queue and queue.endswith(_MAILBOX_SUFFIX) and ".reply." not in queue:  # `celery worker` declares its mailbox
+            raise NotOffered(as_typed(_CANNOT_CONSUME))
         queue = queue or f"amq.gen-{uuid4()}"
         return queue_declare_ok_t(queue, self._size(queue), 0) if passive else Declared(queue, self._size)
 
@@ -103,14 +103,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         """Begin to collect the replies to a remote command. Any other queue raises NotOffered."""
         from receiver.celery.control import client
 
-        self._replies = client.take_replies() if queue.endswith(_MAILBOX) else None
+        self._replies = client.take_replies() if queue.endswith(_MAILBOX_SUFFIX) else None
         if self._replies is None:
-            raise _refusal(_CONSUMING, queue)
+            raise _unsupported_error(_CANNOT_CONSUME, queue)
         super().basic_consume(queue, *arguments, **options)
 
     def _get(self, queue: str, *_: object, **__: object) -> Message:
         if self._replies is None:
-            raise _refusal(_CONSUMING, queue)
+            raise _unsupported_error(_CANNOT_CONSUME, queue)
         reply = next(self._replies, None)
         if reply is None:
             raise Empty
@@ -125,17 +125,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             self._replies = None
 
     def _purge(self, queue: str, *_: object, **__: object) -> NoReturn:
-        raise _refusal(_PURGING, queue)
+        raise _unsupported_error(_CANNOT_PURGE, queue)
 
     @property
     def client(self) -> NoReturn:
         """Applications take Redis's client for the length of a queue."""
-        raise NotOffered(as_typed(_CLIENT))
+        raise NotOffered(as_typed(_NO_REDIS_CLIENT))
 
 
-def _refusal(problem: str, queue: str) -> NotOffered:
+def _unsupported_error(problem: str, queue: str) -> NotOffered:
     problem = as_typed(problem)
-    return NotOffered(problem if queue.endswith(_MAILBOX) else own_queues.with_advice(problem, queue))
+    return NotOffered(problem if queue.endswith(_MAILBOX_SUFFIX) else own_queues.with_advice(problem, queue))
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]

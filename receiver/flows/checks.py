@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 CALL_S: Final = 10.0
-_MEMBERS: Final = 1000
+_MAX_MEMBERS_PER_BATCH: Final = 1000
 """About so many members are looked at in one transaction, unless one row has more."""
-_KEY_BYTES: Final = 35
+_TYPICAL_KEY_BYTES: Final = 35
 """What a usual key adds to a new row."""
 
 
@@ -71,7 +71,7 @@ class JoinChecker:
         for queue_id in (self._queue_id, NO_QUEUE):
             # In a transaction of its own, because a join is locked before its row. If the next one fails, the row is
             # due again later.
-            due += await self._lanes.run(partial(_claim, queue_id), budget_s=CALL_S)
+            due += await self._lanes.run(partial(_claim_due_rows, queue_id), budget_s=CALL_S)
         urgent = map(blocked.DueRow._make, await self._rows.fetch(blocked.URGENT, own=self._queue_id))
         await self._check_all(list(dict.fromkeys([*urgent, *due])))
         return len(due)
@@ -83,35 +83,35 @@ class JoinChecker:
     async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
         """Raise the first error, but only after all other rows have had their turn."""
         sizes = {join.id: join.size for join in await lookups.fetch_by_ids(self._rows, [row.join_id for row in rows])}
-        groups = deque(_in_groups(rows, sizes))
+        batches = deque(_split_into_batches(rows, sizes))
         has_released, failure = False, None
-        while groups:
-            group = groups.popleft()
+        while batches:
+            batch = batches.popleft()
             try:
-                has_released |= await self._lanes.run(partial(self._check, group), budget_s=CALL_S)
+                has_released |= await self._lanes.run(partial(self._check_batch, batch), budget_s=CALL_S)
             except (NotCommitted, CommitUnconfirmed) as error:
                 failure = failure or error
-                groups.extend([row] for row in group if len(group) > 1)
+                batches.extend([row] for row in batch if len(batch) > 1)
         if (has_released or isinstance(failure, CommitUnconfirmed)) and self._compare is not None:
             await self._compare()
         if failure is not None:
             raise failure
 
-    async def _check(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
-        """Check one of `_in_groups`, and return whether a task was released."""
+    async def _check_batch(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
+        """Check one of `_split_into_batches`, and return whether a task was released."""
         queue_id, by_id = rows[0].queue_id, {row.join_id: row for row in rows}
         if rows[0].new_bytes:
             for join in await changes.lock_or_create(tx, by_id, queue_id):
-                await _begin(tx, join, by_id[join.id])
-        members, revoked, stored = await tx.together(
+                await _initialize_join(tx, join, by_id[join.id])
+        members, revoked, stored_joins = await tx.together(
             (lookups.OPEN_MEMBERS, {"ids": list(by_id), "names": list(self._names())}),
             (blocked.CANCELLED, {"keys": [row.key for row in rows], "queue_id": queue_id, "own": self._queue_id}),
             (lookups.BY_ID, {"ids": list(by_id)}),
         )
-        reports = news_in(members.rows)
+        updates = _find_member_updates(members.rows)
         cancelled = {after_join_id(key, queue_id) for (key,) in revoked.rows}
-        ready = [join.id for join in map(Join._make, stored.rows) if join.state == JoinState.READY]
-        locked = await changes.lock(tx, cancelled.union(reports, ready))
+        ready = [join.id for join in map(Join._make, stored_joins.rows) if join.state == JoinState.READY]
+        locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
             # A worker finds the revocation and does not call the task, which so gets its result like any other.
             if (
@@ -120,71 +120,76 @@ class JoinChecker:
                 and await joins.release(tx, join, may_be_replay=False)
             ):
                 await changes.close(tx, join)
-        counting = [one for one in locked if one.id not in cancelled]
-        released = await joins.count_members(tx, counting, reports, may_be_replay=True)
+        uncancelled = [join for join in locked if join.id not in cancelled]
+        released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
             tx.when_over(lambda _: note_write())
         return bool(released)
 
 
-async def _claim(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
+async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
     return rows
 
 
-def _in_groups(rows: Iterable[blocked.DueRow], sizes: Mapping[str, int | None]) -> Iterator[list[blocked.DueRow]]:
+def _split_into_batches(
+    rows: Iterable[blocked.DueRow], sizes: Mapping[str, int | None]
+) -> Iterator[list[blocked.DueRow]]:
     """Divide rows among transactions. New ones stay apart, so that each transaction locks all its joins at once."""
-    alike: dict[tuple[str, bool], list[blocked.DueRow]] = defaultdict(list)
+    rows_by_kind: dict[tuple[str, bool], list[blocked.DueRow]] = defaultdict(list)
     for row in rows:
-        alike[row.queue_id, bool(row.new_bytes)].append(row)
-    for some in alike.values():
-        group: list[blocked.DueRow] = []
-        members = 0
-        for row in some:
-            size = row.new_bytes // _KEY_BYTES or sizes.get(row.join_id) or 0
-            if group and (members + size > _MEMBERS or len(group) == blocked.MAX_ROWS_PER_ROUND):
-                yield group
-                group, members = [], 0
-            group.append(row)
-            members += size
-        yield group
+        rows_by_kind[row.queue_id, bool(row.new_bytes)].append(row)
+    for similar_rows in rows_by_kind.values():
+        batch: list[blocked.DueRow] = []
+        member_count = 0
+        for row in similar_rows:
+            size = row.new_bytes // _TYPICAL_KEY_BYTES or sizes.get(row.join_id) or 0
+            if batch and (member_count + size > _MAX_MEMBERS_PER_BATCH or len(batch) == blocked.MAX_ROWS_PER_ROUND):
+                yield batch
+                batch, member_count = [], 0
+            batch.append(row)
+            member_count += size
+        yield batch
 
 
-async def _begin(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
+async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
     """Move a row's keys into its locked join, unless another process has done so, or has locked the row."""
-    this = {"key": row.key, "queue_id": row.queue_id}
-    found = await tx.fetch(blocked.TRY_LOCK_KEYS, this)
+    row_id = {"key": row.key, "queue_id": row.queue_id}
+    locked_rows = await tx.fetch(blocked.TRY_LOCK_KEYS, row_id)
     try:
-        wanted = after.decode_after(found[0][0]) if found else None
+        after_option = after.decode_after(locked_rows[0][0]) if locked_rows else None
     except msgspec.MsgspecError:
-        await tx.execute(transitions.REFUSE_BLOCKED, {**this, "reason": DAMAGED.reason})
-        wanted = None
-    if wanted is None:
+        await tx.execute(transitions.REFUSE_BLOCKED, {**row_id, "reason": DAMAGED.reason})
+        after_option = None
+    if after_option is None:
         if join.state == JoinState.UNKNOWN:
             await changes.close(tx, join)
         return
     run = join.run + (join.state != JoinState.UNKNOWN)  # a key can be used again after a discard
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
-    keys = sorted(set(wanted.keys))
+    keys = sorted(set(after_option.keys))
     await tx.together(
-        (changes.BEGIN_AFTER, {**this, "id": join.id, "any_end": wanted.any_end, "run": run, "size": len(keys)}),
-        (transitions.REMOVE_AFTER_KEYS, this),
+        (
+            changes.BEGIN_AFTER,
+            {**row_id, "id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)},
+        ),
+        (transitions.REMOVE_AFTER_KEYS, row_id),
     )
-    for start in range(0, len(keys), joins.MEMBERS_AT_ONCE):
-        some = keys[start : start + joins.MEMBERS_AT_ONCE]
-        await tx.execute(changes.SAVE_MEMBERS.of([member | {"member_id": key} for key in some]))
+    for start in range(0, len(keys), joins.MAX_MEMBERS_PER_STATEMENT):
+        batch = keys[start : start + joins.MAX_MEMBERS_PER_STATEMENT]
+        await tx.execute(changes.SAVE_MEMBERS.of([member | {"member_id": key} for key in batch]))
 
 
-def news_in(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUpdate]]:
+def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUpdate]]:
     """Return the reports of the members whose rows in the outbox and the views say more than their joins know. No I/O.
 
     A view only gives a member its first end, or its success. The join may know of a person's retry that has failed.
     """
     found: dict[tuple[str, str, str], set[str]] = defaultdict(set)
     for join_id, member, known, *about in rows:
-        found[join_id, member, known].add(_state_of(*about))
+        found[join_id, member, known].add(_member_state(*about))
     news: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for (join_id, member, known), states in found.items():
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
@@ -194,7 +199,7 @@ def news_in(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUp
     return news
 
 
-def _state_of(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
+def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
     """Return a member's state by one row of the outbox, and by the view of that row's task."""
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 
-MEMBERS_AT_ONCE: Final = 1000
+MAX_MEMBERS_PER_STATEMENT: Final = 1000
 """One statement names at most so many members, so that it ends soon and MySQL still uses its index."""
 
 
@@ -46,7 +46,7 @@ MemberUpdates: TypeAlias = Mapping[str, Mapping[str, MemberUpdate]]
 
 
 async def count_members(
-    tx: Transaction, locked: Iterable[Join], reports: MemberUpdates, *, may_be_replay: bool
+    tx: Transaction, locked: Iterable[Join], updates: MemberUpdates, *, may_be_replay: bool
 ) -> list[Join]:
     """Record the reports about members, decide each locked join, and return those that have released their tasks.
 
@@ -54,43 +54,43 @@ async def count_members(
     under another key; see `receiver.records.outbox.replayed`.
     """
     released = []
-    for before in locked:
-        if before.state not in OPEN_JOIN_STATES:
+    for original in locked:
+        if original.state not in OPEN_JOIN_STATES:
             continue
-        join, reported = before, sorted(reports.get(before.id, {}).items())
-        for start in range(0, len(reported), MEMBERS_AT_ONCE):
-            join = await _record(tx, join, dict(reported[start : start + MEMBERS_AT_ONCE]))
-        join = join._replace(state=next_state(join, await _added_states(tx, join)))
+        join, join_updates = original, sorted(updates.get(original.id, {}).items())
+        for start in range(0, len(join_updates), MAX_MEMBERS_PER_STATEMENT):
+            join = await _record_updates(tx, join, dict(join_updates[start : start + MAX_MEMBERS_PER_STATEMENT]))
+        join = join._replace(state=next_state(join, await _blocking_added_states(tx, join)))
         if join.state == JoinState.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
             join = join._replace(state=JoinState.READY)
-        if join != before:
+        if join != original:
             await changes.save(tx, join)
         if join.state == JoinState.RELEASED:
             released.append(join)
-        elif join.state == JoinState.FAILED and before.state != JoinState.FAILED:
+        elif join.state == JoinState.FAILED and original.state != JoinState.FAILED:
             await send_failure(tx, join)
     return released
 
 
-async def _record(tx: Transaction, join: Join, reports: Mapping[str, MemberUpdate]) -> Join:
+async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, MemberUpdate]) -> Join:
     """Write the members that have news, and return the join with its new counts."""
-    rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(reports), "run": join.run})
-    known = {member: (state, added) for member, state, added in rows}
+    rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(updates), "run": join.run})
+    known = {member: (state, is_added) for member, state, is_added in rows}
     changed = []
-    for member, report in sorted(reports.items()):
-        old, added = known.get(member, (None, False))
+    for member, update in sorted(updates.items()):
+        old_state, is_added = known.get(member, (None, False))
         # Only a chord learns of its members when they end.
-        if (old is not None or join.is_chord) and should_update_member(old, report.state):
+        if (old_state is not None or join.is_chord) and should_update_member(old_state, update.state):
             changed.append(
-                {"join_id": join.id, "member_id": member, "run": join.run, "added": added} | report._asdict()
+                {"join_id": join.id, "member_id": member, "run": join.run, "added": is_added} | update._asdict()
             )
-            join = join if added else with_updated_counts(join, old, report.state)
+            join = join if is_added else with_updated_counts(join, old_state, update.state)
     if changed:
         await tx.execute(changes.SAVE_MEMBERS.of(changed))
     return join
 
 
-async def _added_states(tx: Transaction, join: Join) -> Sequence[str]:
+async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
     """Return the state of an added member that keeps a chord from its callback. Only the last members ask for it."""
     if join.is_chord and join.have_all_members_ended:
         for state in (PENDING, FAILED):
@@ -105,11 +105,11 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
     Return False if another transaction has locked the task's row. Nobody checks a chord later, so that waits instead.
     """
     row = {"key": join.key, "queue_id": join.queue_id}
-    if not (found := await tx.fetch(blocked.LOCK_TASK if join.is_chord else blocked.TRY_LOCK_TASK, row)):
+    if not (locked_rows := await tx.fetch(blocked.LOCK_TASK if join.is_chord else blocked.TRY_LOCK_TASK, row)):
         return not await tx.fetch(blocked.IS_BLOCKED, row)
-    ((request, reason, created_at),) = found
-    is_in_doubt = may_be_replay and is_unchecked(reason)
-    state, reason = (RowState.REFUSED.value, reason) if is_in_doubt else (RowState.WAITING.value, None)
+    ((request, reason, created_at),) = locked_rows
+    may_be_duplicate = may_be_replay and is_unchecked(reason)
+    state, reason = (RowState.REFUSED.value, reason) if may_be_duplicate else (RowState.WAITING.value, None)
     # The row counts as new, so that it is neither late nor too old.
     await tx.execute(
         transitions.RELEASE, {**row, "state": state, "reason": reason, "head_start_s": _head_start_s(request, join)}

@@ -33,11 +33,11 @@ Count = Annotated[int, Meta(ge=0, lt=2**31)]
 Seconds = Annotated[int, Meta(gt=-(2**33), lt=2**33)]
 
 
-class _Part(Struct, omit_defaults=True, forbid_unknown_fields=True):
+class _StrictStruct(Struct, omit_defaults=True, forbid_unknown_fields=True):
     pass
 
 
-class BackendState(_Part):
+class BackendState(_StrictStruct):
     """A row of the result backend. It is visible for `expires_s`; with 0, only its chord reads it.
 
     A state is `secondhand` unless a run of that task has come to it. Such a state never replaces a success.
@@ -50,7 +50,7 @@ class BackendState(_Part):
     secondhand: bool = False
 
 
-class MemberReport(_Part):
+class MemberReport(_StrictStruct):
     """The end of a chord's member. `chord` is the id of its group."""
 
     chord: Id
@@ -60,7 +60,7 @@ class MemberReport(_Part):
     secondhand: bool = False
 
 
-class OutboxStep(_Part):
+class OutboxStep(_StrictStruct):
     """A row of the outbox. One with a `reason` is set aside; see `receiver.records.outbox.replayed`."""
 
     key: Id
@@ -72,7 +72,7 @@ class OutboxStep(_Part):
     reason: Annotated[str, Meta(max_length=500)] | None = None
 
 
-class NewChord(_Part):
+class NewChord(_StrictStruct):
     """A chord that begins. Its `step` is blocked until its members have ended."""
 
     id: Id
@@ -80,7 +80,7 @@ class NewChord(_Part):
     size: Count | None = None
 
 
-class TaskOutcome(_Part):
+class TaskOutcome(_StrictStruct):
     """All that follows. `closed` names the chords whose callbacks it sends, which then need their values no more.
 
     The time orders the states of one id. It is that of the result, unless the end is about an earlier one.
@@ -123,9 +123,9 @@ def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
     )
 
 
-def build_result(end: TaskOutcome, task_id: str, **members: object) -> dict[str, object]:
+def build_result(outcome: TaskOutcome, task_id: str, **fields: object) -> dict[str, object]:
     """Return the worker's result. A failure's details stay its members, because Orbit's pages read them."""
-    return {_MARK: f"{task_id} {VERSIONS}", "end": msgspec.to_builtins(end), **members}
+    return {_MARK: f"{task_id} {VERSIONS}", "end": msgspec.to_builtins(outcome), **fields}
 
 
 def has_outcome(event: Event) -> bool:
@@ -141,10 +141,10 @@ def parse_result(event: Event) -> ResultWithOutcome:
 def has_only_states(result: str) -> bool:
     """Whether a marked result has an end from which nothing follows but rows of the result backend."""
     try:
-        end = _decode(result).end
+        outcome = _decode(result).end
     except msgspec.ValidationError:  # it hands a payload back
         return False
-    return not (end.members or end.steps or end.chords or end.closed)
+    return not (outcome.members or outcome.steps or outcome.chords or outcome.closed)
 
 
 def strip_outcome(event: Event) -> Event:
@@ -154,11 +154,11 @@ def strip_outcome(event: Event) -> Event:
     """
     if not has_outcome(event):
         return event
-    carried = parse_result(event)
-    if carried.encrypted is not None:
-        return dataclasses.replace(event, result=decrypt(carried.encrypted).decode())
+    result = parse_result(event)
+    if result.encrypted is not None:
+        return dataclasses.replace(event, result=decrypt(result.encrypted).decode())
     if event.state == "SUCCEEDED":
-        return dataclasses.replace(event, result=bytes(carried.value).decode() or None)
-    members = msgspec.json.decode(event.result or "", type=dict[str, Raw])
-    details = {name: value for name, value in members.items() if name not in {_MARK, "end"}}
+        return dataclasses.replace(event, result=bytes(result.value).decode() or None)
+    fields = msgspec.json.decode(event.result or "", type=dict[str, Raw])
+    details = {name: value for name, value in fields.items() if name not in {_MARK, "end"}}
     return dataclasses.replace(event, result=msgspec.json.encode(details).decode() if details else None)

@@ -127,36 +127,36 @@ class FlowReader:
         groups = await self._fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
-            return await self._without_tables(queues) if queues else None
+            return await self._overview_without_tables(queues) if queues else None
         lost = await self.lost()
         if not queues and not lost:
             return None
-        stuck = await self._stuck()
+        stuck = await self._held_or_failed()
         ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
-        unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=one, most=MAX_ROWS))[0] for one in queues]
+        unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
         return FlowOverview(
-            waiting=min(waiting + sum(new for new, _ in unchecked), MAX_ROWS),
-            held=await self.describe_first([one for one in stuck if not one.chord], described),
-            failed=await self.describe_first([one for one in stuck if one.chord], described),
+            waiting=min(waiting + sum(new_rows for new_rows, _ in unchecked), MAX_ROWS),
+            held=await self.describe_first([flow for flow in stuck if not flow.chord], described),
+            failed=await self.describe_first([flow for flow in stuck if flow.chord], described),
             lost=await self.describe_first(lost, described),
             unchecked_s=float(max([0, *(late_s for _, late_s in unchecked)])),
         )
 
-    async def _without_tables(self, queues: Sequence[str]) -> FlowOverview:
-        rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=one, most=MAX_ROWS))[0] for one in queues]
+    async def _overview_without_tables(self, queues: Sequence[str]) -> FlowOverview:
+        rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
         waiting, age_s = sum(count for count, _ in rows), max(age_s for _, age_s in rows)
         return FlowOverview(waiting=min(waiting, MAX_ROWS), unchecked_s=float(age_s), has_tables=False)
 
     async def lost(self) -> tuple[Flow, ...]:
         """Return this queue's chords whose members have ended, although the chord itself was never written."""
-        found = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MAX_ROWS)]
-        return tuple(one for one in found if one.chord and one.join.queue_id in {self._queue_id, NO_QUEUE})
+        flows = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MAX_ROWS)]
+        return tuple(flow for flow in flows if flow.chord and flow.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
         """Return the keys of the newest blocked rows that a member holds, also of chords."""
-        return [flow.join.key for flow in await self._stuck() if flow.join.key]
+        return [flow.join.key for flow in await self._held_or_failed() if flow.join.key]
 
-    async def _stuck(self) -> list[Flow]:
+    async def _held_or_failed(self) -> list[Flow]:
         """A task whose cancellation is pending needs nobody, because its next check ends it."""
         rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MAX_ROWS) + await lookups.fetch_newest(
             self._rows, JoinState.FAILED, MAX_ROWS
@@ -165,18 +165,22 @@ class FlowReader:
 
     async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
         """Add their names and holders to the first `count` flows. The others only have their joins."""
-        first = [await self._with_holders(flow) for flow in await self._named([flow.join for flow in flows[:count]])]
+        first = [
+            await self._with_holders(flow) for flow in await self._with_names([flow.join for flow in flows[:count]])
+        ]
         return (*first, *flows[count:MAX_ROWS])
 
     async def of_keys(self, keys: Sequence[str]) -> list[Flow]:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
-        rows = (await self._names(keys)).values()
+        rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
-        large = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
-        found = await if_migrated(
-            lookups.fetch_by_ids_or_keys(self._rows, ids, large, JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
+        large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
+        joins = await if_migrated(
+            lookups.fetch_by_ids_or_keys(
+                self._rows, ids, large_chord_keys, JoinState.WAITING, JoinState.HELD, JoinState.FAILED
+            )
         )
-        by_row = {(join.key, join.queue_id): join for join in found or ()}
+        by_row = {(join.key, join.queue_id): join for join in joins or ()}
         return [_flow_of(row, by_row.get((row.key, row.queue_id))) for row in rows]
 
     async def find(self, text: str) -> Flow | None:
@@ -186,21 +190,21 @@ class FlowReader:
         if not flows:
             join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
             chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()
-            flows = await self._named([join for join in chords if join.state in OPEN_JOIN_STATES])
+            flows = await self._with_names([join for join in chords if join.state in OPEN_JOIN_STATES])
         for queue_id in () if flows else (self._queue_id, NO_QUEUE):
             rows = await self._fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
             flows += await self.of_keys([key for (key,) in rows])
         return await self.with_members(flows[0]) if flows else None
 
-    async def _named(self, joins: Sequence[Join]) -> list[Flow]:
-        rows = await self._names([join.key for join in joins if join.key])
+    async def _with_names(self, joins: Sequence[Join]) -> list[Flow]:
+        rows = await self._fetch_names([join.key for join in joins if join.key])
         return [_flow_of(row, join) if (row := rows.get((join.key, join.queue_id))) else Flow(join) for join in joins]
 
     async def with_members(self, flow: Flow) -> Flow:
         """Return a flow with the members that hold it, and with those that it still waits for."""
         join = flow.join
         if join.run != _NO_RUN or join.is_chord:
-            return (await self._with_holders(flow))._replace(pending=await self._members(join, [PENDING]))
+            return (await self._with_holders(flow))._replace(pending=await self._fetch_members(join, [PENDING]))
         for (text,) in await self._fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
                 keys = after.decode_after(text).keys
@@ -208,7 +212,7 @@ class FlowReader:
                 return flow._replace(join=join._replace(size=len(keys)), pending=pending)
         return flow
 
-    async def _names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
+    async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
         return {
             (row[0], row[1]): blocked.BlockedNames._make(row)
             for row in await self._fetch(blocked.NAMES, keys=list(keys))
@@ -217,35 +221,36 @@ class FlowReader:
     async def _with_holders(self, flow: Flow) -> Flow:
         join = flow.join
         if join.state == JoinState.UNKNOWN:
-            return flow._replace(held_by=await self._members(join, [SUCCEEDED, FAILED]))
+            return flow._replace(held_by=await self._fetch_members(join, [SUCCEEDED, FAILED]))
         if join.state not in {JoinState.HELD, JoinState.FAILED}:
             return flow
-        members = await self._members(join, [MISSING] if join.any_end else HOLDING_STATES)
+        members = await self._fetch_members(join, [MISSING] if join.any_end else HOLDING_STATES)
         if join.is_chord:
-            return flow._replace(held_by=await self._failed_steps(members))
-        rows = await self._fetch(blocked.TASKS_OF_KEYS, ids=[one.id for one in members], queue_id=join.queue_id)
-        tasks = {member: (task_id, bool(is_cancelled)) for member, task_id, is_cancelled in rows}
-        return flow._replace(held_by=tuple(FlowMember(one.id, one.state, *tasks.get(one.id, ())) for one in members))
+            return flow._replace(held_by=await self._with_failure_details(members))
+        rows = await self._fetch(blocked.TASKS_OF_KEYS, ids=[member.id for member in members], queue_id=join.queue_id)
+        tasks = {key: (task_id, bool(is_cancelled)) for key, task_id, is_cancelled in rows}
+        holders = tuple(FlowMember(member.id, member.state, *tasks.get(member.id, ())) for member in members)
+        return flow._replace(held_by=holders)
 
-    async def _failed_steps(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
+    async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
         """Add to a chord's members which of their steps has failed, and in which way."""
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
-        rows = await self._fetch(FAILED_STEPS, ids=[one.id for one in members], names=names, queues=queues)
-        writers = await blocked.read_announcements(self._rows, [key for *_, key, _ in rows if key])
-        announced = {writer.key: writer.code for writer in writers}
-        of_chords = {writer.key for writer in writers if writer.is_chord}
-        found = {}
-        for member, state, step, key, code in rows:
-            is_cancelled_callback = key in of_chords and state == REVOKED
-            if announced.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
-                found[member] = FlowMember(member, "DISCARDED", step)
-            elif is_cancelled_callback or (code or announced.get(key)) in {REVOKED, "EXPIRED"}:
-                found[member] = FlowMember(member, "CANCELLED", step, is_cancelled=True)
+        rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)
+        announcements = await blocked.read_announcements(self._rows, [key for *_, key, _ in rows if key])
+        announced_codes = {announcement.key: announcement.code for announcement in announcements}
+        chord_keys = {announcement.key for announcement in announcements if announcement.is_chord}
+        described = {}
+        for member_id, state, task_id, key, code in rows:
+            is_cancelled_callback = key in chord_keys and state == REVOKED
+            if announced_codes.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
+                described[member_id] = FlowMember(member_id, "DISCARDED", task_id)
+            elif is_cancelled_callback or (code or announced_codes.get(key)) in {REVOKED, "EXPIRED"}:
+                described[member_id] = FlowMember(member_id, "CANCELLED", task_id, is_cancelled=True)
             else:
-                found[member] = FlowMember(member, FAILED, step)
-        return tuple(found.get(one.id, one) for one in members)
+                described[member_id] = FlowMember(member_id, FAILED, task_id)
+        return tuple(described.get(member.id, member) for member in members)
 
-    async def _members(self, join: Join, states: list[str]) -> tuple[FlowMember, ...]:
+    async def _fetch_members(self, join: Join, states: list[str]) -> tuple[FlowMember, ...]:
         rows = await self._fetch(lookups.MEMBERS_BY_STATE, id=join.id, run=join.run, states=states)
         return tuple(FlowMember(*row) for row in rows)

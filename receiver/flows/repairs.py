@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
 
 
-_ROWS_MOST: Final = 1000
+_MAX_ROWS_TO_CHECK: Final = 1000
 """So many of the tasks that wait for a key are checked at once. Any others are checked at their usual times."""
 
 
@@ -56,21 +56,21 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
         answer = await tx.execute(transitions.DISCARD_BLOCKED, {"key": join.key, "queue_id": join.queue_id})
         return bool(answer.rowcount)
 
-    async def with_join(tx: Transaction) -> bool:
+    async def discard_with_join(tx: Transaction) -> bool:
         if join.is_chord:  # one that was sent again has another key, and goes on
-            locked = [one for one in await changes.lock(tx, [join.id]) if one.key == join.key]
+            locked = [stored for stored in await changes.lock(tx, [join.id]) if stored.key == join.key]
             # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
             if locked and locked[0].state != JoinState.FAILED:
                 await joins.send_failure(tx, locked[0])
         else:  # a missing one is created, so that no worker makes it meanwhile
             locked = await changes.lock_or_create(tx, [join.id], join.queue_id)
         is_discarded = await discard_row(tx)
-        for one in locked:
-            if is_discarded or one.state == JoinState.UNKNOWN:
-                await changes.close(tx, one)
+        for stored in locked:
+            if is_discarded or stored.state == JoinState.UNKNOWN:
+                await changes.close(tx, stored)
         return is_discarded
 
-    is_discarded = await if_migrated(lane.run(with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
+    is_discarded = await if_migrated(lane.run(discard_with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
     return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
 
 
@@ -82,7 +82,9 @@ async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queu
 
 async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
     """Have the tasks that wait for a key checked now."""
-    if keys := [waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _ROWS_MOST})]:
+    if keys := [
+        waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _MAX_ROWS_TO_CHECK})
+    ]:
         await tx.execute(transitions.CHECK_NOW, {"keys": keys, "queue_id": queue_id})
 
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import SyncTransaction
 
-_IS_ASYNC: Final = (
+_ASYNC_BODY_MESSAGE: Final = (
     "a task of Celery with exactly_once cannot be async, because its transaction blocks: replace the option with"
     " @once(session=...), or use a plain def"
 )
@@ -52,9 +52,9 @@ _IS_ASYNC: Final = (
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result. `needs_value` says whether the backend or a step gets the body's value."""
     commits_end = collecting.current_collector() is not None
-    is_quiet = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
+    skips_announcement = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
     return exactly_once.hand_back(
-        task_id, hand_back_versions(message, commits_end=commits_end), payload, quiet=is_quiet
+        task_id, hand_back_versions(message, commits_end=commits_end), payload, quiet=skips_announcement
     )
 
 
@@ -63,30 +63,33 @@ def run_body(
 ) -> None:
     """Call the body, and write what follows from it. Raises the `answer_to` its exception."""
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
-    if (called := find_exactly_once_task(celery, message)) is None:
+    if (called_task := find_exactly_once_task(celery, message)) is None:
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
-    more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
-    execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.can_skip_announcement(event)
+    extra_kwargs = {"tx": tx} if exactly_once.takes_tx(called_task.run) else {}
+    execute, is_quiet = (
+        partial(run.execute_body, called_task, extra_kwargs, attempt),
+        exactly_once.can_skip_announcement(event),
+    )
     # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
-    is_meant_to_commit_end = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
+    commits_outcome = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
     try:
-        if is_meant_to_commit_end and has_our_backend:
+        if commits_outcome and has_our_backend:
             collector = OutcomeCollector(event.task_id, message["headers"]["id"])
             with run.collecting_body(event.key or event.task_id, collector):
                 end = execute(is_quiet=is_quiet)
-            _commit_with_body(tx, event, collector)
+            _write_outcome_in_transaction(tx, event, collector)
             if end:
                 writing.write(
                     require_our_backend(build_announcement(message, **end, **{COMMITTED: True}), message["queue"])
                 )
-        elif end := execute(is_quiet=is_quiet and not (is_meant_to_commit_end and run.needs_value)):
+        elif end := execute(is_quiet=is_quiet and not (commits_outcome and run.needs_value)):
             writing.write(build_announcement(message, **end))
     except (EncodeError, InvalidRequest) as error:
         # A value that cannot be announced counts as the body's exception.
         raise exceptions.translate_exception(error, task, delivered=attempt > 0) from None
 
 
-def _commit_with_body(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
+def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
     from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks needs no lane
     from receiver.handler.transaction import call_of
 
@@ -99,7 +102,7 @@ def _commit_with_body(tx: SyncTransaction, event: Event, collector: OutcomeColle
 
 class _BodyRun(TracedRun):
     def execute_body(
-        self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
+        self, called_task: Any, extra_kwargs: Mapping[str, object], attempt: int, *, is_quiet: bool
     ) -> dict[str, Any] | None:
         """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
 
@@ -111,7 +114,11 @@ class _BodyRun(TracedRun):
 
         task = self._task
         self._request_dict["retries"] = (self._request_dict.get("retries") or 0) + max(attempt - 1, 0)
-        function = partial(_map, task, partial(called, **more)) if task.name in MAP_TASKS else partial(task, **more)
+        function = (
+            partial(_run_map, task, partial(called_task, **extra_kwargs))
+            if task.name in MAP_TASKS
+            else partial(task, **extra_kwargs)
+        )
 
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
@@ -123,30 +130,32 @@ class _BodyRun(TracedRun):
                 ):  # otherwise Celery would drop the changes too, which the task may mean
                     sessions.note_return()
                 if collecting.current_collector() is not None:
-                    self._continue_with(value)
+                    self._send_steps_and_store(value)
             except Exception as error:  # noqa: BLE001 - raised below
-                answer = exceptions.translate_exception(error, task, delivered=attempt > 0)
-                if isinstance(answer, Retrying):  # for `on_retry` and its signal; a stored state would be rolled back
+                translated = exceptions.translate_exception(error, task, delivered=attempt > 0)
+                if isinstance(
+                    translated, Retrying
+                ):  # for `on_retry` and its signal; a stored state would be rolled back
                     trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
-                raise _Ended(None, answer) from None
-            raise _Ended(value, None)
+                raise _BodyFinished(None, translated) from None
+            raise _BodyFinished(value, None)
 
         began = time.monotonic()
         # An exception drops the successors, and so the message of a retry.
         with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
             try:
                 self._trace(body, eager=True)
-            except _Ended as ended:
-                value, error = ended.args
+            except _BodyFinished as finished:
+                value, error = finished.args
             if isinstance(error, Ignore):
                 return None
             if error is not None:
                 raise error
-            sessions.report_unwritten(called, has_hooks=success_listeners.has_hooks(task))
+            sessions.report_unwritten(called_task, has_hooks=success_listeners.has_hooks(task))
         if is_quiet:
             success_listeners.log_after_commit(self._request, value, time.monotonic() - began)
             return None
-        return self._end_with(value)
+        return self._success_outcome(value)
 
     def collecting_body(self, key: str, collector: OutcomeCollector) -> AbstractContextManager[object]:
         """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
@@ -155,7 +164,7 @@ class _BodyRun(TracedRun):
         stack.enter_context(self._tracking_steps(key, collector.task_id))
         return stack
 
-    def _continue_with(self, value: object) -> None:
+    def _send_steps_and_store(self, value: object) -> None:
         """Do what the tracer does with a value before it calls the hooks, which must wait for the COMMIT.
 
         The tracer cannot be stopped between the two without sending `task_postrun` with a success.
@@ -163,38 +172,40 @@ class _BodyRun(TracedRun):
         task, request = self._task, self._task.request
         priority = request.delivery_info.get("priority") if task.app.conf.task_inherit_parent_priority else None
         options = {"parent_id": request.id, "root_id": request.root_id or request.id, "priority": priority}
-        links = [task.app.signature(one) for one in request.callbacks or ()]
+        links = [task.app.signature(link) for link in request.callbacks or ()]
         if len(links) > 1:  # the tracer sends those that are no groups as one more group
-            others = [one for one in links if not isinstance(one, group)]
-            links = [one for one in links if isinstance(one, group)] + ([group(others, app=task.app)] if others else [])
+            others = [link for link in links if not isinstance(link, group)]
+            links = [link for link in links if isinstance(link, group)] + (
+                [group(others, app=task.app)] if others else []
+            )
         for link in links:
             link.apply_async((value,), **options)
         if request.chain:
             task.app.signature(request.chain[-1]).apply_async((value,), chain=request.chain[:-1], **options)
         task.backend.mark_as_done(request.id, value, request, self._stores_result)
 
-    def _end_with(self, value: object) -> dict[str, Any]:
+    def _success_outcome(self, value: object) -> dict[str, Any]:
         """Return the `end` that announces a success. Raises EncodeError."""
         app, context = self._task.app, self._request_dict
-        following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
-        serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
+        next_steps = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
+        serializers = [*(values.serializer_of(app, step) for step in next_steps), self._task.serializer]
         is_stored = self._stores_result or bool(context.get("chord"))
-        return values.success_outcome(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
+        return values.success_outcome(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(next_steps))
 
 
 def _refuse_coroutines(returned: Any) -> None:
     if coroutines := [value for value in returned if awaiting.is_unstarted_coroutine(value)]:
         for coroutine in coroutines:
             coroutine.close()
-        raise NotAllowed(_IS_ASYNC)
+        raise NotAllowed(_ASYNC_BODY_MESSAGE)
 
 
-def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
+def _run_map(map_task: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
     """Do the work of one of `MAPS`, whose own code could not pass `tx`. The keywords are those of its message."""
-    if mapping.name == "celery.map":
+    if map_task.name == "celery.map":
         return [function(item) for item in it]
     return [function(*item) for item in it]
 
 
-class _Ended(BaseException):
+class _BodyFinished(BaseException):
     """Leaves the tracer with a body's value and exception, before it can tell anybody."""

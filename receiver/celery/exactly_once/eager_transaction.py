@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from receiver.handler.transaction import Parameters, SyncTransaction
 
-_NONE: Final[Mapping[str, Any]] = {}
-_OPEN: Final[ContextVar[EagerTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
+_NO_PARAMETERS: Final[Mapping[str, Any]] = {}
+_OPEN_TRANSACTION: Final[ContextVar[EagerTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
 
 
 class EagerTransaction:
@@ -30,20 +30,20 @@ class EagerTransaction:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self.session = _Session(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
+        self.session = _SavepointSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
 
-    def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
+    def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """See `Transaction.execute`."""
         result = run_statement(self.connection, statement, parameters)
         return 0 if result is None else result.rowcount
 
-    def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         """See `Transaction.fetch`."""
         result = run_statement(self.connection, statement, parameters)
         return [tuple(row) for row in result] if result is not None and result.returns_rows else []
 
 
-class _Session(Session):
+class _SavepointSession(Session):
     def begin(self, nested: bool = False) -> Any:
         """As in a worker, set a savepoint at once, so that it also covers `execute`."""
         savepoint = super().begin(nested=True)
@@ -55,7 +55,7 @@ class _Session(Session):
 def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     """Commit unless the block raises. Yield None in tests that have no MySQL."""
     call = CURRENT_CALL.get()
-    if outer := _OPEN.get() or (call.sync_transaction if call else None):
+    if outer := _OPEN_TRANSACTION.get() or (call.sync_transaction if call else None):
         with outer.session.begin_nested():  # another connection would wait for the caller's locks
             yield outer
         return
@@ -64,7 +64,7 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
             yield None
             return
         tx = EagerTransaction(stack.enter_context(engine.begin()))
-        stack.callback(_OPEN.reset, _OPEN.set(tx))
+        stack.callback(_OPEN_TRANSACTION.reset, _OPEN_TRANSACTION.set(tx))
         with closing(tx.session):
             yield tx
             tx.session.commit()
@@ -87,11 +87,11 @@ def _engine_of_django(stack: ExitStack) -> Engine | None:
     if connection.vendor != "mysql":
         return None
     stack.enter_context(atomic(database_alias()))
-    borrowed = _Borrowed(connection.connection)
+    borrowed = _BorrowedConnection(connection.connection)
     return create_engine("mysql+mysqldb://", module=connection.Database, creator=lambda: borrowed, poolclass=NullPool)
 
 
-class _Borrowed:
+class _BorrowedConnection:
     """A driver's connection whose transaction is Django's to end."""
 
     def __init__(self, connection: object) -> None:

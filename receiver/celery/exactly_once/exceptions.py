@@ -15,7 +15,7 @@ from receiver.celery.messages import encrypted
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.attempts import GivingUp, Retrying
 
-_OTHER_ARGUMENTS: Final = (
+_CHANGED_ARGUMENTS_MESSAGE: Final = (
     "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"
 )
 
@@ -38,7 +38,7 @@ def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exce
             else failure_outcome(error),
         )
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
-        return NotAllowed(_OTHER_ARGUMENTS)
+        return NotAllowed(_CHANGED_ARGUMENTS_MESSAGE)
     reason = error.exc if isinstance(error.exc, Exception) else error
     return Retrying(reason, _delay_s(error.when, task)) if delivered else reason
 

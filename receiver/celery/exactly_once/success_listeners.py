@@ -34,7 +34,7 @@ def has_listeners(task: Any) -> bool:
         return True
     receivers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
     # Celery's own receiver for Django only closes connections, and is also called after the body.
-    return any(getattr(one, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for one in receivers)
+    return any(getattr(receiver, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for receiver in receivers)
 
 
 def log_after_commit(request: Any, value: object, runtime_s: float) -> None:

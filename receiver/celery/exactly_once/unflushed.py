@@ -26,10 +26,10 @@ _ADVICE: Final = (
 )
 
 _standard_log: Final = getLogger("receiver.celery")
-_WATCH: Final[ContextVar[Sessions | None]] = ContextVar("receiver_celery_sessions", default=None)
+_TRACKER: Final[ContextVar[SessionTracker | None]] = ContextVar("receiver_celery_sessions", default=None)
 
 
-class Sessions:
+class SessionTracker:
     """The sessions that a body has `used`, and those whose changes were `unwritten` when it returned, and still are."""
 
     def __init__(self) -> None:
@@ -38,9 +38,9 @@ class Sessions:
 
     def note_return(self) -> None:
         """Look now, because a receiver of `task_postrun` can discard the changes when it gets no state."""
-        if self._with_changes():
+        if self._sessions_with_changes():
             gc.collect()  # no hook could commit a session that the body has dropped, but that is a reference cycle
-            self.unwritten = self._with_changes()
+            self.unwritten = self._sessions_with_changes()
 
     def report_unwritten(self, task: Any, *, has_hooks: bool) -> None:
         """Warn of the changes. If only a hook of the task could still commit them, they are also an outside write.
@@ -58,7 +58,7 @@ class Sessions:
         if has_hooks and any(map(_has_changes, self.unwritten)):
             call.report(Mistake(MistakeKind.OUTSIDE_WRITE, UserFunction(task.run).line or task.name))
 
-    def _with_changes(self) -> set[Session]:
+    def _sessions_with_changes(self) -> set[Session]:
         call = CURRENT_CALL.get()
         return {
             session
@@ -68,13 +68,13 @@ class Sessions:
 
 
 @contextmanager
-def watching() -> Iterator[Sessions]:
+def watching() -> Iterator[SessionTracker]:
     """Follow the sessions that this block uses."""
-    token = _WATCH.set(sessions := Sessions())
+    token = _TRACKER.set(sessions := SessionTracker())
     try:
         yield sessions
     finally:
-        _WATCH.reset(token)
+        _TRACKER.reset(token)
 
 
 def _has_changes(session: Session) -> bool:
@@ -85,11 +85,11 @@ def _has_changes(session: Session) -> bool:
 @event.listens_for(Session, "after_transaction_create")
 @event.listens_for(Session, "after_attach")
 def _on_use(session: Session, _: object) -> None:
-    if (sessions := _WATCH.get()) is not None:
+    if (sessions := _TRACKER.get()) is not None:
         sessions.used.add(session)
 
 
 @event.listens_for(Session, "after_flush")
 def _on_flush(session: Session, _: object) -> None:
-    if (sessions := _WATCH.get()) is not None:
+    if (sessions := _TRACKER.get()) is not None:
         sessions.unwritten.discard(session)

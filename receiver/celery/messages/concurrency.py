@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 OPTION: Final = "concurrency_key"
 
 _VALID_IN_ORBIT: Final = re.compile(rb"[!-~]{1,128}")
-_READABLE_BYTES: Final = 63
+_READABLE_PREFIX_BYTES: Final = 63
 """With a separator and a digest, this makes the longest key that Orbit takes."""
-_BY_POSITION: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY})
+_POSITIONAL_KINDS: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY})
 
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
 
@@ -41,21 +41,21 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
     """Give a new message the option of the call that it retries, or of its schedule's entry."""
     if message["properties"].get(OPTION) is not None:
         return message
-    key = _of_retried_call(message["headers"])
+    key = _option_of_retried_call(message["headers"])
     if key is None:
-        key = _of_entry(celery, message)
+        key = _option_of_schedule_entry(celery, message)
     return message if key is None else message | {"properties": message["properties"] | {OPTION: key}}
 
 
-def _of_retried_call(headers: Mapping[str, Any]) -> object:
+def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
     """Celery only passes on the options that it knows."""
-    running = steps.CURRENT_TRACKER.get()
-    if running is None or any(headers[name] != running.request[name] for name in ("id", "task")):
+    tracker = steps.CURRENT_TRACKER.get()
+    if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
-    return running.request.get("properties", {}).get(OPTION)
+    return tracker.request.get("properties", {}).get(OPTION)
 
 
-def _of_entry(celery: Any, message: Message) -> object:
+def _option_of_schedule_entry(celery: Any, message: Message) -> object:
     """django-celery-beat has no column for the option. An entry that only exists in its table uses a header."""
     headers, name = message["headers"], schedule_entry_name(message)
     if name is None or headers.get("parent_id"):  # a task can copy its headers to the tasks that it sends
@@ -67,22 +67,22 @@ def _of_entry(celery: Any, message: Message) -> object:
 
 def has_option(task: Any) -> bool:
     """Whether a task has the option, even one that is ignored."""
-    return _declared(task) is not None
+    return _declared_option(task) is not None
 
 
 def effective_option(task: Any) -> object:
     """Return a task's option, or None if it has none or that is always ignored."""
-    value = _declared(task)
-    return None if value is None or _why_ignored(task, value) else value
+    value = _declared_option(task)
+    return None if value is None or _reason_to_ignore(task, value) else value
 
 
 def check_option(task: Any) -> IgnoredSetting | None:
     """Return what is wrong with a task's option, as far as that can be known without a call."""
-    if (value := _declared(task)) is None:
+    if (value := _declared_option(task)) is None:
         return None
-    if ignored := _why_ignored(task, value):
+    if ignored := _reason_to_ignore(task, value):
         return ignored
-    if isinstance(value, str) and value in _signature_of(task).parameters:
+    if isinstance(value, str) and value in _python_signature_of(task).parameters:
         return IgnoredSetting(
             f"task {task.name}: its {OPTION} is one key for all calls, and not the parameter {value}",
             f"for a key from that parameter, write {OPTION}=lambda {value}: {value}",
@@ -90,7 +90,7 @@ def check_option(task: Any) -> IgnoredSetting | None:
     return None
 
 
-def _declared(task: Any) -> object:
+def _declared_option(task: Any) -> object:
     """A method or a property of this name belongs to the application."""
     if task is None:
         return None
@@ -100,33 +100,33 @@ def _declared(task: Any) -> object:
     if isinstance(value, staticmethod):
         return value.__func__
     # Celery's decorator makes a class of its options, in which a function looks like a method.
-    of_class = vars(task.__class__)
-    is_option = OPTION in vars(task) or (OPTION in of_class and "__wrapped__" in of_class)
+    class_attributes = vars(task.__class__)
+    is_option = OPTION in vars(task) or (OPTION in class_attributes and "__wrapped__" in class_attributes)
     return value if is_option and callable(value) else None
 
 
-def _why_ignored(task: Any, value: object) -> IgnoredSetting | None:
+def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
     if getattr(task, "exactly_once", False):
-        return _beside_exactly_once(task.name)
+        return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):
-        return _with_other_parameters(task.name)
+        return _wrong_parameters_warning(task.name)
     return None
 
 
 def _can_be_called(function: Callable[..., object], task: Any) -> bool:
     """Whether any call of the task can have the arguments that the function needs."""
     try:
-        signature = inspect.signature(_with_self(function, task))
+        signature = inspect.signature(_bind_self(function, task))
     except (TypeError, ValueError):  # a compiled function may have no signature
         return False
-    signature_of_task = _signature_of(task)
+    signature_of_task = _python_signature_of(task)
     is_decorated = hasattr(function, "__wrapped__")  # a decorator can add arguments
-    if is_decorated or _takes_positions(signature) or _takes_any_name(signature_of_task):
+    if is_decorated or _takes_positional_arguments(signature) or _takes_var_keywords(signature_of_task):
         return True
-    return _fits(signature, (), dict.fromkeys(signature_of_task.parameters.keys() & signature.parameters.keys()))
+    return _can_bind(signature, (), dict.fromkeys(signature_of_task.parameters.keys() & signature.parameters.keys()))
 
 
-def _fits(signature: inspect.Signature, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
+def _can_bind(signature: inspect.Signature, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
     try:
         signature.bind(*args, **kwargs)
     except TypeError:
@@ -134,7 +134,7 @@ def _fits(signature: inspect.Signature, args: Sequence[object], kwargs: Mapping[
     return True
 
 
-def _signature_of(task: Any) -> inspect.Signature:
+def _python_signature_of(task: Any) -> inspect.Signature:
     run = inspect.getattr_static(task.__class__, "run")  # `autoretry_for` wraps that of the instance
     try:
         return inspect.signature(run.__get__(task))
@@ -142,24 +142,24 @@ def _signature_of(task: Any) -> inspect.Signature:
         return inspect.signature(lambda *args, **kwargs: None)
 
 
-def _with_self(function: Callable[..., object], task: Any) -> Callable[..., object]:
+def _bind_self(function: Callable[..., object], task: Any) -> Callable[..., object]:
     return partial(function, task) if next(iter(inspect.signature(function).parameters), None) == "self" else function
 
 
-def _takes_positions(signature: inspect.Signature) -> bool:
-    return any(parameter.kind in _BY_POSITION for parameter in signature.parameters.values())
+def _takes_positional_arguments(signature: inspect.Signature) -> bool:
+    return any(parameter.kind in _POSITIONAL_KINDS for parameter in signature.parameters.values())
 
 
-def _takes_any_name(signature: inspect.Signature) -> bool:
+def _takes_var_keywords(signature: inspect.Signature) -> bool:
     return any(parameter.kind is parameter.VAR_KEYWORD for parameter in signature.parameters.values())
 
 
-def key_from_call_option(celery: Any, name: str, value: object) -> str | None:
+def key_from_call_option(celery: Any, task_name: str, value: object) -> str | None:
     """Return the key that a call's option gives to the named task, or None if it is not set or is ignored."""
-    if value is not None and getattr(celery.tasks.get(name), "exactly_once", False):
-        _warn_once(_beside_exactly_once(name))
+    if value is not None and getattr(celery.tasks.get(task_name), "exactly_once", False):
+        _warn_once(_exactly_once_warning(task_name))
         return None
-    return _for_orbit(name, value)
+    return _to_orbit_key(task_name, value)
 
 
 def key_from_task_option(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str | None:
@@ -169,34 +169,36 @@ def key_from_task_option(task: Any, args: Sequence[object], kwargs: Mapping[str,
     value = effective_option(task)
     if callable(value):
         try:
-            value = _call(_with_self(value, task), task, args, kwargs)
+            value = _call_key_function(_bind_self(value, task), task, args, kwargs)
         except Exception as error:
             # The error's own text can contain an argument.
             raise InvalidRequest(f"task {task.name}: its {OPTION} function raised {class_name(error)}") from error
-    return _for_orbit(task.name, value)
+    return _to_orbit_key(task.name, value)
 
 
-def _call(function: Callable[..., object], task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+def _call_key_function(
+    function: Callable[..., object], task: Any, args: Sequence[object], kwargs: Mapping[str, object]
+) -> object:
     """Pass the arguments that a function names, so that the key does not depend on how a caller has passed them."""
-    bound = _signature_of(task).bind_partial(*args, **kwargs)
+    bound = _python_signature_of(task).bind_partial(*args, **kwargs)
     bound.apply_defaults()
     signature = inspect.signature(function)
-    if _takes_positions(signature):
+    if _takes_positional_arguments(signature):
         args, kwargs = bound.args, bound.kwargs
     else:
-        takes_all = _takes_any_name(signature)
+        takes_all = _takes_var_keywords(signature)
         named = bound.arguments | bound.kwargs
         args, kwargs = (), {name: value for name, value in named.items() if takes_all or name in signature.parameters}
     try:
         return function(*args, **kwargs)
     except TypeError:
-        if _fits(signature, args, kwargs):
+        if _can_bind(signature, args, kwargs):
             raise
-    _warn_once(_with_other_parameters(task.name))
+    _warn_once(_wrong_parameters_warning(task.name))
     return None
 
 
-def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, unpacks: bool) -> str | None:
+def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> str | None:
     """Return the key of a map with these arguments. It is one task, so it can hold only one. Raises InvalidRequest."""
     signature = kwargs.get("task", {})
     name = signature.get("task")
@@ -204,7 +206,7 @@ def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, unpacks: bool) -> str
         return key
     if not has_option(task := celery.tasks.get(name)):
         return None
-    keys = {key_from_task_option(task, item if unpacks else (item,), {}) for item in kwargs["it"]} - {None}
+    keys = {key_from_task_option(task, item if is_starmap else (item,), {}) for item in kwargs["it"]} - {None}
     if len(keys) > 1:
         raise InvalidRequest(f"task {name}: the items of a map or a chunk differ in their {OPTION}; use a group")
     return next(iter(keys), None)
@@ -215,18 +217,18 @@ def is_valid_key(value: object) -> TypeGuard[str | int | UUID]:
     return isinstance(value, str | int | UUID) and not isinstance(value, bool)
 
 
-def _for_orbit(name: str, key: object) -> str | None:
+def _to_orbit_key(task_name: str, key: object) -> str | None:
     """Return a key of the named task in Orbit's format. Waiting tasks have it, so it may never change."""
     if key is None:
         return None
     if not is_valid_key(key):
-        reason = f"task {name}: its {OPTION} is ignored, because it is not a string, an int or a UUID"
+        reason = f"task {task_name}: its {OPTION} is ignored, because it is not a string, an int or a UUID"
         _warn_once(IgnoredSetting(reason, "give one of these, or rename the option"))
         return None
     text = _text_of(key).encode(errors="surrogatepass")
     if _VALID_IN_ORBIT.fullmatch(text):
         return text.decode()
-    readable = re.sub(rb"[^!-~]+", b"_", text[:_READABLE_BYTES]).decode()
+    readable = re.sub(rb"[^!-~]+", b"_", text[:_READABLE_PREFIX_BYTES]).decode()
     return f"{readable}#{hashlib.sha256(text).hexdigest()}"
 
 
@@ -237,16 +239,16 @@ def _text_of(key: str | int | UUID) -> str:
     return int.__repr__(key) if isinstance(key, int) else UUID.__str__(key)
 
 
-def _beside_exactly_once(name: str) -> IgnoredSetting:
+def _exactly_once_warning(task_name: str) -> IgnoredSetting:
     return IgnoredSetting(
-        f"task {name}: its {OPTION} is ignored, because it does not hold with exactly_once",
+        f"task {task_name}: its {OPTION} is ignored, because it does not hold with exactly_once",
         "use @once instead, or rename the option",
     )
 
 
-def _with_other_parameters(name: str) -> IgnoredSetting:
+def _wrong_parameters_warning(task_name: str) -> IgnoredSetting:
     return IgnoredSetting(
-        f"task {name}: its {OPTION} is ignored, because that function needs other arguments than the task gets",
+        f"task {task_name}: its {OPTION} is ignored, because that function needs other arguments than the task gets",
         "let it take the task's parameters by name, or rename the option",
     )
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from celery.app.routes import MapRoute, Router
 from celery.exceptions import QueueNotFound
 from celery.utils.time import maybe_iso8601, maybe_make_aware
-from kombu.message import Message as Received
+from kombu.message import Message as KombuMessage
 from kombu.serialization import prepare_accept_content
 from kombu.utils import json
 from msgspec import Raw
@@ -55,11 +55,11 @@ MAP_TASKS: Final = ("celery.map", "celery.starmap")
 MAX_MESSAGE_BYTES: Final = 16 * 1024 * 1024
 _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
-_PAYLOAD_BYTES: Final = Limits().payload_bytes
-_MANY_STEPS: Final = 10
+_MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
+_MIN_STEPS_TO_COMPRESS: Final = 10
 """With fewer steps after it, compression would save little of a message, which a person could then no longer read."""
-_ATTEMPTS: Final = 10
-_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
+_MAX_ATTEMPTS: Final = 10
+_MEMORY_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
 
 class Submission(NamedTuple):
@@ -73,11 +73,11 @@ class Submission(NamedTuple):
 
 def routed_queue_of(celery: Any, name: str) -> str:
     """Return the queue that a task has by its option or its route. A router function is not asked without a call."""
-    routes = [one for one in celery.amqp.routes if isinstance(one, MapRoute)]
-    own = getattr(celery.tasks.get(name), "queue", None)
+    routes = [route for route in celery.amqp.routes if isinstance(route, MapRoute)]
+    queue_option = getattr(celery.tasks.get(name), "queue", None)
     with suppress(QueueNotFound):
         router = Router(routes, celery.amqp.queues, app=celery)
-        route = router.route({"queue": own} if own else {}, name)
+        route = router.route({"queue": queue_option} if queue_option else {}, name)
         return str(route["queue"].name)
     return str(celery.conf.task_default_queue)
 
@@ -104,19 +104,19 @@ def id_label_of(message: Message) -> str:
 
 def find_exactly_once_task(celery: Any, message: Message) -> Any:
     """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
-    task = celery.tasks.get(_called(message))
+    task = celery.tasks.get(_called_task_name(message))
     return task if is_exactly_once(task) else None
 
 
 def calls_ordinary_task(celery: Any, message: Message) -> bool:
     """Whether the task that a message calls is known, and is not `exactly_once`."""
-    return _called(message) in celery.tasks and find_exactly_once_task(celery, message) is None
+    return _called_task_name(message) in celery.tasks and find_exactly_once_task(celery, message) is None
 
 
-def _called(message: Message) -> str:
+def _called_task_name(message: Message) -> str:
     name = message["headers"]["task"]
     if name in MAP_TASKS:
-        return str(_own_payload(message)[1].get("task", {}).get("task"))
+        return str(_decode_body(message)[1].get("task", {}).get("task"))
     return str(name)
 
 
@@ -135,22 +135,24 @@ def build_submission(celery: Any, message: Message) -> Submission:
     """Return the task for a message. Raises InvalidRequest, and InvalidConfiguration if it lacks a key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
-    carried = partial(_carried, celery, message)
-    if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), carried):
+    read_body = partial(_body_if_it_may_have_signatures, celery, message)
+    if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), read_body):
         message = message | {ENCRYPTED: True}
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    again = is_idempotent(celery.tasks.get(headers["task"])) or is_wrapped_in_once(celery.tasks.get(_called(message)))
-    options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
+    is_safe_to_repeat = is_idempotent(celery.tasks.get(headers["task"])) or is_wrapped_in_once(
+        celery.tasks.get(_called_task_name(message))
+    )
+    options: Options = {"idempotent": is_safe_to_repeat, "priority": _orbit_priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
-    has_body = find_exactly_once_task(celery, message) is not None
-    if has_body:
+    runs_exactly_once = find_exactly_once_task(celery, message) is not None
+    if runs_exactly_once:
         options |= exactly_once.DEFAULT_OPTIONS
-    running = steps.CURRENT_TRACKER.get()
-    if running:
-        message = message | running.inherited_fields(headers)
-    step_key = running.key_of(step_id_of(message), queue) if running else None
+    tracker = steps.CURRENT_TRACKER.get()
+    if tracker:
+        message = message | tracker.inherited_fields(headers)
+    step_key = tracker.key_of(step_id_of(message), queue) if tracker else None
     key = step_key or generate_key(name_of(headers["task"]))
     try:
         if (concurrency_key := concurrency_key_of(celery, message)) is not None:
@@ -159,13 +161,13 @@ def build_submission(celery: Any, message: Message) -> Submission:
         # The task before a step has done its work, and must not fail. The step's own worker finds the error again.
         if step_key is None:
             raise
-    shared_name = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
-    made = _task(shared_name, envelope.without_defaults(message), options, key)
-    if has_body:
+    shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
+    task = _to_submission(shared_handler, envelope.without_defaults(message), options, key)
+    if runs_exactly_once:
         exactly_once.check_payload_fits(
-            made.handler, hand_back_versions(message, commits_end=_has_backend(celery)), made.payload
+            task.handler, hand_back_versions(message, commits_end=_uses_our_backend(celery)), task.payload
         )
-    return _compressed_if_long(made, message) if step_key else made
+    return _compressed_if_long(task, message) if step_key else task
 
 
 def _compressed_if_long(step: Submission, message: Message) -> Submission:
@@ -174,23 +176,29 @@ def _compressed_if_long(step: Submission, message: Message) -> Submission:
     Nothing else of the task changes, so a replay recognises it in either form. That is why a large message stays as it
     is, with the handler `LARGE_HANDLER`. So does an encrypted one, whose length would otherwise tell something of its content.
     """
-    if ENCRYPTED in message or len(step.payload) > _PAYLOAD_BYTES:
+    if ENCRYPTED in message or len(step.payload) > _MAX_PAYLOAD_BYTES:
         return step
     message = envelope.without_defaults(message)
-    if not envelope.may_have_steps(message) or len(set(steps.task_ids_in(_own_payload(message)[2]))) < _MANY_STEPS:
+    if (
+        not envelope.may_have_steps(message)
+        or len(set(steps.task_ids_in(_decode_body(message)[2]))) < _MIN_STEPS_TO_COMPRESS
+    ):
         return step
-    return step._replace(payload=min(step.payload, _payload_of(envelope.with_compression(message)), key=len))
+    return step._replace(payload=min(step.payload, _encode_payload(envelope.with_compression(message)), key=len))
 
 
 def concurrency_key_of(celery: Any, message: Message) -> str | None:
     """Return the key that a message needs. The option of the call overrides that of the task. Raises InvalidRequest."""
-    name, of_call = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
-    if of_call is not None and (key := concurrency.key_from_call_option(celery, _called(message), of_call)) is not None:
+    name, call_option = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
+    if (
+        call_option is not None
+        and (key := concurrency.key_from_call_option(celery, _called_task_name(message), call_option)) is not None
+    ):
         return key
     if name in MAP_TASKS:
-        return concurrency.key_for_map(celery, _own_payload(message)[1], unpacks=name == "celery.starmap")
+        return concurrency.key_for_map(celery, _decode_body(message)[1], is_starmap=name == "celery.starmap")
     if concurrency.has_option(task := celery.tasks.get(name)):
-        return concurrency.key_from_task_option(task, *_own_payload(message)[:2])
+        return concurrency.key_from_task_option(task, *_decode_body(message)[:2])
     return None
 
 
@@ -201,29 +209,30 @@ def hand_back_versions(message: Message, *, commits_end: bool) -> str:
     return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
 
 
-def _carried(celery: Any, message: Message) -> object:
+def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
     """Return the arguments and further steps of a message, unless no encrypted signature can be among them."""
     is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
     if is_text and '"options"' not in message["body"]:
         return None
     has_option = is_text and f'"{ENCRYPTED}"' in message["body"]
-    return _own_payload(message) if has_option or encrypted.is_in_use(celery) else None
+    return _decode_body(message) if has_option or encrypted.is_in_use(celery) else None
 
 
-def _has_backend(celery: Any) -> bool:
+def _uses_our_backend(celery: Any) -> bool:
     """A sender only needs this for the length of a mark, so the name is enough."""
     return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
 
 def _check_size(message: Message) -> None:
-    body = len(message["body"])
+    body_bytes = len(message["body"])
     if message["properties"]["body_encoding"] == "base64":
-        body = body * 3 // 4
-    rest = len(json.dumps([message["headers"], message["properties"]]))
-    if body + max(rest - _FREE_HEADER_BYTES, 0) > MAX_MESSAGE_BYTES:
+        body_bytes = body_bytes * 3 // 4
+    header_bytes = len(json.dumps([message["headers"], message["properties"]]))
+    if body_bytes + max(header_bytes - _FREE_HEADER_BYTES, 0) > MAX_MESSAGE_BYTES:
         raise InvalidRequest(
-            f"message of {message['headers']['task']}: has {body} bytes in its body and {rest} in its headers and"
-            f" properties, but at most {MAX_MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
+            f"message of {message['headers']['task']}: has {body_bytes} bytes in its body and {header_bytes} in its"
+            f" headers and properties, but at most {MAX_MESSAGE_BYTES} are allowed; store the data elsewhere, and pass"
+            " its key"
         )
 
 
@@ -231,24 +240,24 @@ def step_id_of(message: Message) -> str:
     """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
     headers = message["headers"]
     if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
-        return next(steps.task_ids_in(_own_payload(message)[0]), headers["id"])
+        return next(steps.task_ids_in(_decode_body(message)[0]), headers["id"])
     return str(headers["id"])
 
 
 def build_announcement(message: Message, **end: object) -> Submission:
     """Return the task that tells Celery how the task of a message has ended."""
-    return _announcement(message, end, generate_key(ANNOUNCE_HANDLER))
+    return _build_announcement(message, end, generate_key(ANNOUNCE_HANDLER))
 
 
 def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
     """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
-    return _announcement(parse_stored_message(payload), end, derive_key(f"discard of {event_id}"))
+    return _build_announcement(parse_stored_message(payload), end, derive_key(f"discard of {event_id}"))
 
 
-def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
+def _build_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
     """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
     name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
-    return _task(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
+    return _to_submission(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
 
 
 def backend_version_of(queue: str) -> str:
@@ -257,25 +266,25 @@ def backend_version_of(queue: str) -> str:
     return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
 
 
-def require_our_backend(made: Submission, queue: str) -> Submission:
+def require_our_backend(announcement: Submission, queue: str) -> Submission:
     """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
-    return _with_version(made, backend_version_of(queue))
+    return _with_version(announcement, backend_version_of(queue))
 
 
-def build_any_worker_announcement(about: Message, end: Mapping[str, object], key: str) -> Submission:
+def build_any_worker_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
     """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
-    return _with_version(_announcement(about | {"queue": ANY_WORKER_VERSION}, end, key), ANY_WORKER_VERSION)
+    return _with_version(_build_announcement(message | {"queue": ANY_WORKER_VERSION}, end, key), ANY_WORKER_VERSION)
 
 
-def _with_version(made: Submission, version: str) -> Submission:
-    key_id = key_id_in(made.options["version"])
-    return made._replace(options=made.options | {"version": version_with(key_id, version)})
+def _with_version(announcement: Submission, version: str) -> Submission:
+    key_id = key_id_in(announcement.options["version"])
+    return announcement._replace(options=announcement.options | {"version": version_with(key_id, version)})
 
 
 def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
     """Return a message as a consumer gets it. Its `payload` raises an error unless its content type is accepted."""
     properties = message["properties"]
-    return Received(
+    return KombuMessage(
         b64decode(message["body"]) if properties["body_encoding"] == "base64" else message["body"],
         content_type=message["content-type"],
         content_encoding=message["content-encoding"],
@@ -286,48 +295,50 @@ def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bo
     )
 
 
-def _task(shared_name: str | None, message: Message, options: Options, key: str) -> Submission:
+def _to_submission(shared_handler: str | None, message: Message, options: Options, key: str) -> Submission:
     """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
     name = name_of(message["headers"]["task"])
     labels = {"id": id_label_of(message)}
-    common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
-    if shared_name:
+    defaults: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _MAX_ATTEMPTS, "labels": labels}
+    if shared_handler:
         labels[TASK_LABEL] = name
     if isinstance(key, DerivedKey):
-        lasting = _lasting_part(message).encode()
+        stable_content = _stable_content(message).encode()
         is_secret = message.get(ENCRYPTED) is True
-        labels[DIGEST_LABEL] = argument_digests(key, lasting) if is_secret else hashlib.sha256(lasting).hexdigest()
+        labels[DIGEST_LABEL] = (
+            argument_digests(key, stable_content) if is_secret else hashlib.sha256(stable_content).hexdigest()
+        )
     stored = encrypted.to_stored_form(message)
-    version = version_for_queue(message["queue"]) if shared_name else "v1"
-    common["version"] = version_with(encrypted.key_id_for(stored), version)
-    payload = _payload_of(stored)
-    return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
+    version = version_for_queue(message["queue"]) if shared_handler else "v1"
+    defaults["version"] = version_with(encrypted.key_id_for(stored), version)
+    payload = _encode_payload(stored)
+    return Submission(shared_handler or name, payload, key, defaults | options | {"payload_version": PAYLOAD_VERSION})
 
 
-def _payload_of(stored: Message) -> Raw:
+def _encode_payload(stored: Message) -> Raw:
     return Raw(json.dumps(stored, separators=(",", ":")).encode())
 
 
-def _lasting_part(message: Message) -> str:
+def _stable_content(message: Message) -> str:
     """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
         return ""  # what waits for a chord only has ids, and an error only says that the task is given up
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
-        end = {name: one for name, one in end.items() if name != values.EXACT_FIELD}
+        end = {name: value for name, value in end.items() if name != values.EXACT_FIELD}
         # A key names the task, whose message a restore may have removed since. An outline has no arguments.
         if "key" in end or find_ciphertext(message):
-            return _ADDRESS.sub(">", ascii(end))
-    arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _own_payload(message)[:2]
-    return _ADDRESS.sub(">", ascii((arguments, end)))
+            return _MEMORY_ADDRESS.sub(">", ascii(end))
+    arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _decode_body(message)[:2]
+    return _MEMORY_ADDRESS.sub(">", ascii((arguments, end)))
 
 
-def _own_payload(message: Message) -> Any:
+def _decode_body(message: Message) -> Any:
     """Return the arguments, keyword arguments and further steps of a message that is trusted, whatever its type."""
     return to_kombu_message(message, [message["content-type"]]).payload
 
 
-def _priority(celery: Any, properties: Mapping[str, Any]) -> int:
+def _orbit_priority(celery: Any, properties: Mapping[str, Any]) -> int:
     """An application that was written for Redis means 0 as the highest priority, and one for RabbitMQ as the lowest."""
     priority = max(0, min(9, int(properties.get("priority") or 0)))
     was_redis = re.match(r"\W*(redis|sentinel|valkey)", str(celery.conf.broker_write_url))

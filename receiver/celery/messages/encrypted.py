@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 KEY_ID_FIELD: Final = "key_id"
 """The member with which the reference to a large message names the key of that message."""
 
-_READABLE_MEMBERS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
-_READABLE_OF_END: Final = ("state", "code", "chord")
-_READABLE_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
+_PLAINTEXT_FIELDS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
+_PLAINTEXT_OUTCOME_FIELDS: Final = ("state", "code", "chord")
+_PLAINTEXT_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
 """An application can build the name in `shadow` from the arguments."""
 
-_ENTRY: Final = "periodic_task_name"
+_ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
@@ -45,8 +45,8 @@ _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 def track_run(message: Message) -> Iterator[None]:
     """While an encrypted message runs, encrypt all that it stores and sends."""
     # An `exactly_once` body shares the state of its call, whose hooks run after this block.
-    of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
-    run = of_call or EncryptionScope()
+    call_secrecy = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
+    run = call_secrecy or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
     token = _RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
@@ -59,12 +59,12 @@ def track_run(message: Message) -> Iterator[None]:
 
 
 @contextmanager
-def track_eager_call(celery: Any, name: str, of_call: object, carried: object) -> Iterator[None]:
+def track_eager_call(celery: Any, task_name: str, call_option: object, signatures: object) -> Iterator[None]:
     """Like `running`, for an eager call. It is encrypted if its message would be. Raises InvalidConfiguration.
 
     Threads do not inherit that, because in a web process the other threads serve other requests.
     """
-    run = EncryptionScope(needs_encryption(celery, name, of_call, lambda: carried))
+    run = EncryptionScope(needs_encryption(celery, task_name, call_option, lambda: signatures))
     try:
         with use_encryption_scope(run):
             yield
@@ -80,7 +80,7 @@ def is_encrypted_run() -> bool:
     """
     if (run := ENCRYPTION_SCOPE.get()) is not None:
         return run.is_encrypted
-    return CURRENT_CALL.get() is None and any(one.is_encrypted for one in _RUNS_OF_PROCESS.copy())
+    return CURRENT_CALL.get() is None and any(other_run.is_encrypted for other_run in _RUNS_OF_PROCESS.copy())
 
 
 def is_state_encrypted() -> bool:
@@ -91,8 +91,8 @@ def is_state_encrypted() -> bool:
 def mark_if_task_is_encrypted(celery: Any, message: Message) -> Message:
     """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
     name = message["headers"]["task"]
-    is_meant = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
-    return message | {ENCRYPTED: True} if is_meant and configured_keys() else message
+    lacks_mark = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
+    return message | {ENCRYPTED: True} if lacks_mark and configured_keys() else message
 
 
 def mark_if_entry_is_encrypted(celery: Any, message: Message) -> Message:
@@ -103,7 +103,7 @@ def mark_if_entry_is_encrypted(celery: Any, message: Message) -> Message:
 
 def schedule_entry_name(message: Message) -> str | None:
     """Return the name of the entry for which django-celery-beat has sent a message, or None."""
-    name = message["headers"].get(_ENTRY) or message["properties"].get(_ENTRY)
+    name = message["headers"].get(_ENTRY_NAME_HEADER) or message["properties"].get(_ENTRY_NAME_HEADER)
     return name if isinstance(name, str) else None
 
 
@@ -111,14 +111,16 @@ def _is_encrypted_entry(entry: object) -> bool:
     return isinstance(entry, Mapping) and (entry.get("options") or {}).get(ENCRYPTED) is True
 
 
-def needs_encryption(celery: Any, name: str, of_call: object, carried: Callable[[], object]) -> bool:
+def needs_encryption(celery: Any, task_name: str, call_option: object, get_signatures: Callable[[], object]) -> bool:
     """Whether a new message for a task is encrypted. `carried` returns its signatures. Raises InvalidConfiguration.
 
     The option of the call overrides that of the task, which overrides the setting for all tasks.
     """
-    if is_encrypted_run() or _has_option(celery, name, of_call):
+    if is_encrypted_run() or _asks_for_encryption(celery, task_name, call_option):
         return True
-    return any(_has_option(celery, *call) for call in _calls_in(carried()))
+    return any(
+        _asks_for_encryption(celery, *task_and_option) for task_and_option in _signature_options_in(get_signatures())
+    )
 
 
 def has_encrypted_tasks(celery: Any) -> bool:
@@ -144,12 +146,12 @@ def option_of(task: object) -> object:
         return None
 
 
-def _has_option(celery: Any, name: str, of_call: object) -> bool:
-    given = (of_call, option_of(celery.tasks.get(name)))
-    return should_encrypt(name, next(filter(_is_meant_for_us, given), None))
+def _asks_for_encryption(celery: Any, task_name: str, call_option: object) -> bool:
+    options = (call_option, option_of(celery.tasks.get(task_name)))
+    return should_encrypt(task_name, next(filter(_is_our_option, options), None))
 
 
-def _is_meant_for_us(value: object) -> bool:
+def _is_our_option(value: object) -> bool:
     """Celery lets tasks and calls have any option, so an application may have used the name before we took it.
 
     Once it has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
@@ -159,29 +161,29 @@ def _is_meant_for_us(value: object) -> bool:
     return isinstance(value, bool) or bool(configured_keys())
 
 
-def _calls_in(value: object) -> Iterator[tuple[str, object]]:
+def _signature_options_in(value: object) -> Iterator[tuple[str, object]]:
     """Yield the task and the option of each signature in a value. With pickle, a value can contain itself."""
-    unread, seen = [value], set()
-    while unread:
-        one = unread.pop()
-        if not isinstance(one, dict | list | tuple) or id(one) in seen:
+    stack, seen = [value], set()
+    while stack:
+        item = stack.pop()
+        if not isinstance(item, dict | list | tuple) or id(item) in seen:
             continue
-        seen.add(id(one))
-        if not isinstance(one, dict):
-            unread.extend(one)
+        seen.add(id(item))
+        if not isinstance(item, dict):
+            stack.extend(item)
             continue
-        if isinstance(name := one.get("task"), str) and isinstance(options := one.get("options"), dict):
+        if isinstance(name := item.get("task"), str) and isinstance(options := item.get("options"), dict):
             yield name, options.get(ENCRYPTED)
-        unread.extend(one.values())
+        stack.extend(item.values())
 
 
 def to_stored_form(message: Message) -> Message:
     """Return a message as it is stored. Raises InvalidConfiguration."""
     if message.get(ENCRYPTED) is not True:
         return message
-    headers = {name: message["headers"][name] for name in _READABLE_HEADERS if name in message["headers"]}
+    headers = {name: message["headers"][name] for name in _PLAINTEXT_HEADERS if name in message["headers"]}
     whole = {name: value for name, value in message.items() if name != "end"}
-    outline: Message = {name: message[name] for name in _READABLE_MEMBERS if name in message}
+    outline: Message = {name: message[name] for name in _PLAINTEXT_FIELDS if name in message}
     outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
     if not envelope.may_have_steps(message):
         outline[envelope.NO_STEPS_FIELD] = True
@@ -192,7 +194,7 @@ def to_stored_form(message: Message) -> Message:
 
 def encrypt_outcome(end: Mapping[str, object]) -> dict[str, object]:
     """Return the `end` of an announcement in its encrypted form. Raises InvalidConfiguration."""
-    return {name: end[name] for name in _READABLE_OF_END if name in end} | {ENCRYPTED: _ciphertext_of(end)}
+    return {name: end[name] for name in _PLAINTEXT_OUTCOME_FIELDS if name in end} | {ENCRYPTED: _ciphertext_of(end)}
 
 
 def key_id_for(stored_message: Message) -> str | None:

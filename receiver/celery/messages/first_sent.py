@@ -31,13 +31,13 @@ class FirstSent(NamedTuple):
     at: datetime | None
 
 
-class _Running(NamedTuple):
+class _RunningTask(NamedTuple):
     request: Mapping[str, Any]
     step_ids: frozenset[str]
     inherited: Mapping[str, object]
 
 
-_RUNNING: Final[ContextVar[_Running | None]] = ContextVar("receiver_celery_first_sent", default=None)
+_RUNNING_TASK: Final[ContextVar[_RunningTask | None]] = ContextVar("receiver_celery_first_sent", default=None)
 
 
 def from_message(message: Mapping[str, Any], key: str | None) -> FirstSent:
@@ -53,18 +53,18 @@ def propagate(
     message: Mapping[str, Any], key: str | None, request: Mapping[str, Any], step_ids: frozenset[str]
 ) -> Iterator[None]:
     """Let the successors and the foretold steps of a running message inherit from it."""
-    members = {KEY_FIELD: _first_key(message, key), TIME_FIELD: message.get(TIME_FIELD)}
-    inherited = {name: value for name, value in members.items() if value is not None}
-    token = _RUNNING.set(_Running(request, step_ids, inherited))
+    fields = {KEY_FIELD: _first_key(message, key), TIME_FIELD: message.get(TIME_FIELD)}
+    inherited = {name: value for name, value in fields.items() if value is not None}
+    token = _RUNNING_TASK.set(_RunningTask(request, step_ids, inherited))
     try:
         yield
     finally:
-        _RUNNING.reset(token)
+        _RUNNING_TASK.reset(token)
 
 
 def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
     """Return the members for a message that is being published."""
-    running = _RUNNING.get()
+    running = _RUNNING_TASK.get()
     if running and (step_id in running.step_ids or steps.is_successor(headers, running.request)):
         return running.inherited
     return {TIME_FIELD: math.ceil(time.time())}

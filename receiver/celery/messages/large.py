@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 MESSAGE_MISSING: Final = "MESSAGE_MISSING"
 """The code of a task whose rows are gone or damaged."""
 
-_PAYLOAD_BYTES: Final = Limits().payload_bytes
+_MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _PART_BYTES: Final = 256 * KIB
 """Even if every character is escaped, a part's INSERT is shorter than that of the largest payload."""
 
@@ -49,7 +49,7 @@ _SHORTENED_LENGTH: Final = 1024
 
 def is_large(task: Submission) -> bool:
     """Whether Orbit would refuse the task's payload for its size."""
-    return len(task.payload) > _PAYLOAD_BYTES
+    return len(task.payload) > _MAX_PAYLOAD_BYTES
 
 
 def digest_of(key: str, text: bytes) -> str:
@@ -80,11 +80,13 @@ def to_reference(task: Submission) -> Submission:
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
     if (key_id := encrypted.key_id_for(message)) is not None:
         reference[encrypted.KEY_ID_FIELD] = key_id
-    is_shared = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
-    version = task.options["version"] if is_shared else version_with(key_id, version_for_queue(message["queue"]))
-    changed: Options = {"labels": labels, "version": version}
+    has_shared_handler = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
+    version = (
+        task.options["version"] if has_shared_handler else version_with(key_id, version_for_queue(message["queue"]))
+    )
+    changed_options: Options = {"labels": labels, "version": version}
     handler = LARGE_ANNOUNCE_HANDLER if task.handler == ANNOUNCE_HANDLER else LARGE_HANDLER
-    return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
+    return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed_options)
 
 
 def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
@@ -111,11 +113,11 @@ def placeholder_for_missing(reference: Mapping[str, Any]) -> Message:
     return placeholder_message(reference) | {"end": end}
 
 
-def placeholder_message(about: Mapping[str, Any]) -> Message:
+def placeholder_message(message: Mapping[str, Any]) -> Message:
     """Return a message that has only these headers and this queue. Never run it."""
     return {
-        "headers": about["headers"],
-        "queue": about["queue"],
+        "headers": message["headers"],
+        "queue": message["queue"],
         # kombu does not decode a binary body without a content type, so `accept_content` need not have JSON.
         "body": [[], {}, {}],
         "content-type": None,

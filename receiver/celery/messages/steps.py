@@ -25,13 +25,13 @@ CHORD_UNLOCK: Final = "celery.chord_unlock"
 
 LINEAGE_FIELD: Final = "lineage"
 """The member of a stored message that has an inherited lineage."""
-_REPLACED: Final = "replaced"
+_REPLACED_FIELD: Final = "replaced"
 """The member of a stored message that has `Lineage.replaced`."""
 REQUEUES_FIELD: Final = "requeues"
 """The member of a stored message that counts how often it was rejected and sent again."""
 
 NESTING_HEADER: Final = "replaced_task_nesting"
-_LINKS: Final = ("callbacks", "errbacks")
+_LINK_FIELDS: Final = ("callbacks", "errbacks")
 _ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
 
 
@@ -49,7 +49,7 @@ class Lineage(NamedTuple):
 
     def as_message_fields(self) -> dict[str, object]:
         """Return the members with which a stored message inherits this lineage."""
-        return {LINEAGE_FIELD: self.key, _REPLACED: self.replaced} if self.replaced else {LINEAGE_FIELD: self.key}
+        return {LINEAGE_FIELD: self.key, _REPLACED_FIELD: self.replaced} if self.replaced else {LINEAGE_FIELD: self.key}
 
 
 def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
@@ -57,7 +57,9 @@ def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
     # Up to 0.7.0, all tasks of a replacement were stored with a lineage. The one that may inherit it has a derived key.
     inherited = message.get(LINEAGE_FIELD, key) if is_derived(key) else key
     # A requeued message is a copy of the first, made before its links had ids.
-    return Lineage(inherited, message.get(_REPLACED, {}), link_id_seed=inherited if REQUEUES_FIELD in message else key)
+    return Lineage(
+        inherited, message.get(_REPLACED_FIELD, {}), link_id_seed=inherited if REQUEUES_FIELD in message else key
+    )
 
 
 @dataclass(slots=True)
@@ -85,11 +87,15 @@ class StepTracker:
 
     def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
         """Return the members that a new message with these headers inherits from the running task."""
-        own_id, is_replacement = self.request["id"], _has_more(NESTING_HEADER, headers, self.request)
+        own_id, is_replacement = self.request["id"], _has_higher_count(NESTING_HEADER, headers, self.request)
         if headers["id"] != own_id:
-            return {_REPLACED: {own_id: self.lineage.key}} if is_replacement and own_id else {}
+            return {_REPLACED_FIELD: {own_id: self.lineage.key}} if is_replacement and own_id else {}
         # A task can also send itself again under its own id. That is new work, with steps of its own.
-        return self.lineage.as_message_fields() if is_replacement or _has_more("retries", headers, self.request) else {}
+        return (
+            self.lineage.as_message_fields()
+            if is_replacement or _has_higher_count("retries", headers, self.request)
+            else {}
+        )
 
 
 CURRENT_TRACKER: Final[ContextVar[StepTracker | None]] = ContextVar("receiver_celery_steps", default=None)
@@ -107,55 +113,59 @@ def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, t
         CURRENT_TRACKER.reset(token)
 
 
-def collect_step_ids(request: Mapping[str, Any], args: object, lineage: str) -> frozenset[str]:
+def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str) -> frozenset[str]:
     """Return the ids of the steps that can follow a request. Its links get ids here, if they have none."""
-    for kind in _LINKS:
-        for number, link in enumerate(request.get(kind) or ()):
-            _give_ids(link, f"{lineage}/{kind}/{number}")
-    foretelling = [request.get(kind) for kind in ("chain", "chord", *_LINKS)]
+    for field_name in _LINK_FIELDS:
+        for number, link in enumerate(request.get(field_name) or ()):
+            _assign_link_ids(link, f"{link_id_seed}/{field_name}/{number}")
+    signatures = [request.get(field_name) for field_name in ("chain", "chord", *_LINK_FIELDS)]
     if request["task"] == CHORD_UNLOCK:
-        foretelling.append(args)
-    return frozenset(task_ids_in(foretelling))
+        signatures.append(args)
+    return frozenset(task_ids_in(signatures))
 
 
-def freeze_nested_links(celery: Any, request: dict[str, Any], lineage: str) -> None:
+def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str) -> None:
     """Give ids to the links that `foretell` leaves without, so that all are recognised when the tracer sends them.
 
     They follow from the lineage, because both a person's retry and their decision can lead to a step. This is only for
-    a task whose steps commit together, with its end; see `_give_ids`.
+    a task whose steps commit together, with its end; see `_assign_link_ids`.
     """
-    for kind in _LINKS:
-        for number, link in enumerate(request.get(kind) or ()):
-            if not _is_plain(link) and not _has_plain_members(link):
-                request[kind][number] = _frozen(celery.signature(link), f"{lineage}/{kind}/{number}")
+    for field_name in _LINK_FIELDS:
+        for number, link in enumerate(request.get(field_name) or ()):
+            if not _is_single_task(link) and not _is_flat_chain_or_group(link):
+                request[field_name][number] = _freeze_deterministically(
+                    celery.signature(link), f"{link_id_seed}/{field_name}/{number}"
+                )
 
 
-def _frozen(signature: Any, place: str) -> Any:
+def _freeze_deterministically(signature: Any, seed: str) -> Any:
     """Let Celery choose the missing ids, and then replace each with one that follows from its place."""
-    given = set(task_ids_in(signature))
+    existing_ids = set(task_ids_in(signature))
     signature.freeze()
-    chosen = [one for one in dict.fromkeys(task_ids_in(signature)) if one not in given]
-    names = {one: str(uuid.uuid5(uuid.NAMESPACE_URL, f"{place}/{number}")) for number, one in enumerate(chosen)}
-    for options in options_in(signature):
-        options.update({name: names[options[name]] for name in _ID_OPTIONS if options.get(name) in names})
+    random_ids = [task_id for task_id in dict.fromkeys(task_ids_in(signature)) if task_id not in existing_ids]
+    replacements = {
+        task_id: str(uuid.uuid5(uuid.NAMESPACE_URL, f"{seed}/{number}")) for number, task_id in enumerate(random_ids)
+    }
+    for options in _options_with_ids_in(signature):
+        options.update({name: replacements[options[name]] for name in _ID_OPTIONS if options.get(name) in replacements})
     return signature
 
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
     """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
-    return _has_more(NESTING_HEADER, headers, request) or bool(headers["id"] == request["id"])
+    return _has_higher_count(NESTING_HEADER, headers, request) or bool(headers["id"] == request["id"])
 
 
-def _has_more(counter: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
-    return (headers.get(counter) or 0) > (request.get(counter) or 0)
+def _has_higher_count(header_name: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
+    return (headers.get(header_name) or 0) > (request.get(header_name) or 0)
 
 
 def task_ids_in(value: object) -> Iterator[str]:
     """Yield the ids of all signatures in a value, each before those that it contains."""
-    return (options["task_id"] for options in options_in(value))
+    return (options["task_id"] for options in _options_with_ids_in(value))
 
 
-def options_in(value: object) -> Iterator[dict[str, Any]]:
+def _options_with_ids_in(value: object) -> Iterator[dict[str, Any]]:
     """Like `task_ids_in`, but yield the options of these signatures."""
     if isinstance(value, dict):
         options = value.get("options")
@@ -163,11 +173,11 @@ def options_in(value: object) -> Iterator[dict[str, Any]]:
             yield options
         value = list(value.values())
     if isinstance(value, list | tuple):
-        for one in value:
-            yield from options_in(one)
+        for item in value:
+            yield from _options_with_ids_in(item)
 
 
-def _give_ids(signature: Any, place: str) -> None:
+def _assign_link_ids(signature: Any, seed: str) -> None:
     """Celery chooses the id of a link only when it publishes it, and so another one each time.
 
     A link that is or becomes a chord keeps that. If a crash cut its first publication short, members of two
@@ -175,17 +185,17 @@ def _give_ids(signature: Any, place: str) -> None:
     """
     if not isinstance(signature, dict):
         return
-    if _is_plain(signature):
+    if _is_single_task(signature):
         options = signature.setdefault("options", {})
-        options["task_id"] = options.get("task_id") or str(uuid.uuid5(uuid.NAMESPACE_URL, place))
-    elif _has_plain_members(signature):
+        options["task_id"] = options.get("task_id") or str(uuid.uuid5(uuid.NAMESPACE_URL, seed))
+    elif _is_flat_chain_or_group(signature):
         for number, member in enumerate(signature["kwargs"]["tasks"]):
-            _give_ids(member, f"{place}/{number}")
+            _assign_link_ids(member, f"{seed}/{number}")
 
 
-def _has_plain_members(signature: Mapping[str, Any]) -> bool:
-    return signature["subtask_type"] in {"chain", "group"} and all(map(_is_plain, signature["kwargs"]["tasks"]))
+def _is_flat_chain_or_group(signature: Mapping[str, Any]) -> bool:
+    return signature["subtask_type"] in {"chain", "group"} and all(map(_is_single_task, signature["kwargs"]["tasks"]))
 
 
-def _is_plain(signature: Mapping[str, Any]) -> bool:
+def _is_single_task(signature: Mapping[str, Any]) -> bool:
     return not signature.get("subtask_type")

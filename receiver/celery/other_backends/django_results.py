@@ -16,22 +16,22 @@ from kombu.exceptions import EncodeError
 from receiver.django.installed import has_transaction
 from receiver.outbox.outages import is_outage, retry_during_outage
 
-_SMALL: Final = 64 * 1024
+_MIN_CHARACTERS_TO_MEASURE: Final = 64 * 1024
 """A statement whose texts have fewer characters than this is not worth measuring."""
 
 
-class _Call:
+class _RetryableCall:
     """One call of a method that is safe to repeat."""
 
     def __init__(self, function: Callable[[], object], connection: Any) -> None:
         self._function, self._connection = function, connection
-        self._is_repeated = False
+        self._is_retry = False
 
     def run(self) -> object:
         with self._connection.execute_wrapper(self._execute):
             return self._function()
 
-    def prepare_repetition(self, error: Exception) -> bool:
+    def prepare_retry(self, error: Exception) -> bool:
         """Return whether to wait. Django never replaces a broken connection by itself, so this closes it."""
         from django.db import Error
 
@@ -39,7 +39,7 @@ class _Call:
             return False
         with suppress(Error):
             self._connection.close()
-        self._is_repeated = True
+        self._is_retry = True
         return True
 
     def _execute(self, execute: Callable[..., object], sql: str, values: Any, many: bool, context: Any) -> object:
@@ -48,7 +48,7 @@ class _Call:
         return execute(sql, values, many, context)
 
 
-class _BeginChord(_Call):
+class _ApplyChordCall(_RetryableCall):
     """It inserts the chord's counter."""
 
     def run(self) -> object:
@@ -57,18 +57,18 @@ class _BeginChord(_Call):
         try:
             return super().run()
         except IntegrityError:
-            if self._is_repeated:  # only the answer to an earlier try was lost
+            if self._is_retry:  # only the answer to an earlier try was lost
                 return None
             raise
 
 
-class _CountMember(_Call):
+class _ChordPartReturnCall(_RetryableCall):
     """It lowers the chord's counter, so a repetition after a lost answer to its COMMIT could count a member twice."""
 
     _may_have_committed = False
 
-    def prepare_repetition(self, error: Exception) -> bool:
-        return super().prepare_repetition(error) and not self._may_have_committed
+    def prepare_retry(self, error: Exception) -> bool:
+        return super().prepare_retry(error) and not self._may_have_committed
 
     def _execute(self, execute: Callable[..., object], *statement: Any) -> object:
         if not self._connection.in_atomic_block:
@@ -80,11 +80,11 @@ class _CountMember(_Call):
 
 
 # The last member of a chord reads the others' results. It would take an error of that for a failed member.
-_METHODS: Final[Mapping[str, type[_Call]]] = {
-    **dict.fromkeys(("store_result", "forget", "save_group", "delete_group", "cleanup"), _Call),
-    **dict.fromkeys(("get_task_meta", "get_group_meta"), _Call),
-    "apply_chord": _BeginChord,
-    "on_chord_part_return": _CountMember,
+_CALL_CLASS_BY_METHOD: Final[Mapping[str, type[_RetryableCall]]] = {
+    **dict.fromkeys(("store_result", "forget", "save_group", "delete_group", "cleanup"), _RetryableCall),
+    **dict.fromkeys(("get_task_meta", "get_group_meta"), _RetryableCall),
+    "apply_chord": _ApplyChordCall,
+    "on_chord_part_return": _ChordPartReturnCall,
 }
 
 
@@ -92,19 +92,19 @@ def retry_during_outages(backend: Any) -> None:
     """Wrap the methods of a backend, if it is that of django-celery-results. Safe to repeat."""
     module = sys.modules.get("django_celery_results.backends.database")
     if module is not None and isinstance(backend, module.DatabaseBackend) and "store_result" not in vars(backend):
-        for name in _METHODS:
-            setattr(backend, name, partial(_call, backend, name))
+        for name in _CALL_CLASS_BY_METHOD:
+            setattr(backend, name, partial(_call_with_retries, backend, name))
 
 
-def _call(backend: Any, name: str, /, *args: object, **kwargs: object) -> object:
+def _call_with_retries(backend: Any, name: str, /, *args: object, **kwargs: object) -> object:
     from django.db import connections, router
 
     function = partial(getattr(type(backend), name), backend, *args, **kwargs)
     connection = connections[router.db_for_write(backend.TaskModel)]
     if connection.vendor != "mysql" or has_transaction(connection):
         return function()
-    call = _METHODS[name](function, connection)
-    return retry_during_outage(call.run, call.prepare_repetition)
+    call = _CALL_CLASS_BY_METHOD[name](function, connection)
+    return retry_during_outage(call.run, call.prepare_retry)
 
 
 def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) -> None:
@@ -112,17 +112,17 @@ def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) 
 
     With this exception, Celery fails the task as for any other value that its backend cannot store.
     """
-    if sum(len(one) for one in values if isinstance(one, str | bytes)) < _SMALL:
+    if sum(len(value) for value in values if isinstance(value, str | bytes)) < _MIN_CHARACTERS_TO_MEASURE:
         return
     connection = context["connection"]
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@max_allowed_packet")
-        (most,) = cursor.fetchone()
+        (max_packet_bytes,) = cursor.fetchone()
     literal = getattr(connection.connection, "literal", repr)  # both drivers of Django have it, but Oracle's lacks it
     texts = [sql, *map(literal, values)]
-    size = sum(len(one.encode(errors="surrogateescape") if isinstance(one, str) else one) for one in texts)
-    if size >= most:
+    size = sum(len(text.encode(errors="surrogateescape") if isinstance(text, str) else text) for text in texts)
+    if size >= max_packet_bytes:
         raise EncodeError(
-            f"storing the result takes {size} bytes, but MySQL's max_allowed_packet is {most}; raise that setting, or"
+            f"storing the result takes {size} bytes, but MySQL's max_allowed_packet is {max_packet_bytes}; raise that setting, or"
             " store the data elsewhere and return its key"
         )

@@ -16,7 +16,7 @@ from receiver.flows.outcome import TaskOutcome, build_result
 def run_without_collecting(work: Callable[[], object], context: TaskContext) -> object:
     """Call `work`, and return its value or raise its failure. Both are encrypted if the task is."""
     try:
-        return _encrypting(work, context.task_id) if encrypted.is_encrypted_run() else work()
+        return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
         # After a crash, Orbit gives all but a success to an operator, although a retry goes on with the work. A
         # receiver of 0.6.0 would refuse this result, but none runs an application that uses `once`.
@@ -25,7 +25,7 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
         raise
 
 
-def _encrypting(work: Callable[[], object], task_id: str) -> object:
+def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
     with encrypting_failures(task_id):
         value = work()
     return value if is_hand_back_value(task_id, value) else encrypt_result(value, task_id)

@@ -12,7 +12,7 @@ from receiver.receipts.deferred_tasks import is_deferring_tasks
 
 
 @dataclass(slots=True)
-class Outcome:
+class BlockExit:
     """How a block has ended."""
 
     has_raised: bool = False
@@ -29,8 +29,8 @@ class Block:
     has_sent: bool = False
     has_committed: bool = False
     has_warned_of_eager: bool = False
-    outcome: Outcome = field(default_factory=Outcome)
-    cancelled_in: int | None = None
+    block_exit: BlockExit = field(default_factory=BlockExit)
+    cancelled_in_thread: int | None = None
     """The thread of the event loop, if the block was cancelled. It has then only ended for that thread."""
 
     def has_transaction(self) -> bool:
@@ -40,10 +40,10 @@ class Block:
 
     def end(self, *, has_raised: bool, is_cancelled: bool) -> None:
         """A cancellation does not stop the thread of a plain view, whose tasks must not commit without its rows."""
-        self.outcome.has_raised = has_raised
+        self.block_exit.has_raised = has_raised
         if is_cancelled:
-            self.cancelled_in = get_ident()
-            self.outcome = Outcome()  # that thread has got no exception, so a warning names what it loses
+            self.cancelled_in_thread = get_ident()
+            self.block_exit = BlockExit()  # that thread has got no exception, so a warning names what it loses
         else:
             self.find_session = None
 
@@ -52,7 +52,7 @@ class SentTask:
     """What the warning for a lost task needs. A pooled connection keeps this, so it must not refer to the session."""
 
     def __init__(self, name: str, block: Block, follows_commit: bool) -> None:
-        self.name, self.outcome, self.follows_commit = name, block.outcome, follows_commit
+        self.name, self.block_exit, self.follows_commit = name, block.block_exit, follows_commit
 
 
 INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block", default=None)
@@ -61,6 +61,6 @@ INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block",
 def current_block() -> Block | None:
     """Return the innermost block that has not ended. `once(session=...)` hides the blocks around it."""
     block = INNERMOST.get()
-    while block is not None and (block.find_session is None or block.cancelled_in == get_ident()):
+    while block is not None and (block.find_session is None or block.cancelled_in_thread == get_ident()):
         block = block.outer
     return block if block is not None and (block.is_inside_once or not is_deferring_tasks()) else None

@@ -96,19 +96,19 @@ class OutcomeCollector:
             self.has_failed = True
             self.states.clear()
             self.members.clear()
-            self.sent = [one for one in self.sent if one.is_successor]
+            self.sent = [task for task in self.sent if task.is_successor]
 
     def add(self, task: Submission, rows: OutboxRows, headers: Mapping[str, Any], *, chord: str | None = None) -> None:
         """Add the task of a message with these headers."""
-        running = steps.CURRENT_TRACKER.get()
-        is_successor = running is not None and steps.is_successor(headers, running.request)
+        tracker = steps.CURRENT_TRACKER.get()
+        is_successor = tracker is not None and steps.is_successor(headers, tracker.request)
         self.sent.append(CollectedTask(task, rows, is_successor, chord))
 
     def set_size(self, chord: str, size: int) -> None:
         """Complete a chord that was added. Its members are added after it, so the search begins at the end."""
-        for one in reversed(self.sent):
-            if one.chord == chord:
-                one.size = size
+        for task in reversed(self.sent):
+            if task.chord == chord:
+                task.size = size
                 return
 
 
@@ -140,5 +140,5 @@ def collector_if_task_ended() -> OutcomeCollector | None:
 
 def is_continuation(headers: Mapping[str, Any]) -> bool:
     """Whether a message is a step, a retry or a replacement of the running task."""
-    running = steps.CURRENT_TRACKER.get()
-    return running is not None and (headers["id"] in running.step_ids or steps.is_successor(headers, running.request))
+    tracker = steps.CURRENT_TRACKER.get()
+    return tracker is not None and (headers["id"] in tracker.step_ids or steps.is_successor(headers, tracker.request))

@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 
     from receiver.records.outbox.inserts import CompanionWrite
 
-_DEADLOCK: Final = 1213
+_ER_LOCK_DEADLOCK: Final = 1213
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
 
 @dataclass(slots=True)
-class _Entry:
+class _DeferredTask:
     row: dict[str, Any] | None
     before: Sequence[CompanionWrite]
     task: blocks.SentTask | None
@@ -50,12 +50,12 @@ class _Entry:
     written_depth: int = 0
 
 
-class _Transaction:
+class _TransactionState:
     """The deferred tasks of a session's outermost transaction, in the order in which they were sent."""
 
     def __init__(self) -> None:
-        self.waiting: deque[_Entry] = deque()
-        self.written: list[_Entry] = []
+        self.waiting: deque[_DeferredTask] = deque()
+        self.written: list[_DeferredTask] = []
         self.connections: WeakValueDictionary[Engine | Connection, Connection] = WeakValueDictionary()
         self.committer: object = None
         """The greenlet that has passed `before_commit`. What its later listeners send must be written at once."""
@@ -71,7 +71,7 @@ class _Transaction:
             entry.sent_depth = min(entry.sent_depth, depth - 1)
             entry.written_depth = min(entry.written_depth, depth - 1)
 
-    def roll_back(self, depth: int) -> list[_Entry]:
+    def roll_back(self, depth: int) -> list[_DeferredTask]:
         """Drop and return the tasks that were sent at this depth. Those that were only written there wait again."""
         while self.written and self.written[-1].written_depth >= depth:
             self.waiting.appendleft(self.written.pop())
@@ -86,31 +86,31 @@ class _Transaction:
             uncommitted.warn_of(_tasks_in(self.waiting))
 
 
-_BY_SESSION: Final[WeakKeyDictionary[Session, _Transaction]] = WeakKeyDictionary()
-_BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_Transaction]]] = WeakKeyDictionary()
+_BY_SESSION: Final[WeakKeyDictionary[Session, _TransactionState]] = WeakKeyDictionary()
+_BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = WeakKeyDictionary()
 
 
 def send(
-    joined: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
+    session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
     """Write a row and the statements before it, or keep them for the commit. Raises what the session raises."""
-    if isinstance(joined, AsyncSession):
-        _defer(joined.sync_session, row, before, task)
+    if isinstance(session, AsyncSession):
+        _defer(session.sync_session, row, before, task)
     elif (
         CURRENT_CALL.get() is not None
     ):  # the receiver commits the transaction of a result function unseen by SQLAlchemy
-        sessions.write(joined, row, before)
-    elif _is_ending(joined):
-        _defer(joined, row, before, task)
+        sessions.write(session, row, before)
+    elif _is_ending(session):
+        _defer(session, row, before, task)
     else:
-        result = sessions.write(joined, row, before)
+        result = sessions.write(session, row, before)
         if task is not None and hasattr(result, "connection"):  # a sharded session's result names no connection
-            uncommitted.watch(joined, result.connection, task)
+            uncommitted.watch(session, result.connection, task)
 
 
-def _is_ending(joined: Any) -> bool:
+def _is_ending(session: Any) -> bool:
     # A proxy of a session passes `isinstance`, but may allow no weak reference.
-    state = _BY_SESSION.get(joined) if issubclass(type(joined), Session) else None
+    state = _BY_SESSION.get(session) if issubclass(type(session), Session) else None
     return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
 
 
@@ -119,19 +119,19 @@ def _defer(
 ) -> None:
     state = _state_of(session)
     if state.ended_by is getcurrent():
-        sessions.commit_beside(session, state.connections, [(row, before)])
+        sessions.commit_after_transaction(session, state.connections, [(row, before)])
         return
     if state.ended_by is None and not session.in_transaction():
         if not session.autobegin:
             session.connection()  # raises SQLAlchemy's own error
         session.begin()  # this takes no connection; without it, a rollback would send no event
     depth = _depth_of(session.get_nested_transaction())
-    state.waiting.append(_Entry(row, before, task, max(depth - 1, 0) if state.is_savepoint_ending else depth))
+    state.waiting.append(_DeferredTask(row, before, task, max(depth - 1, 0) if state.is_savepoint_ending else depth))
     if state.committer is getcurrent() and not state.is_savepoint_ending:
         _write_waiting(session, state)
 
 
-def _write_waiting(session: Session, state: _Transaction) -> None:
+def _write_waiting(session: Session, state: _TransactionState) -> None:
     """After an error or a cancellation, nobody knows what is written, so the transaction can only be rolled back."""
     if state.failed_depth is not None:
         raise PendingRollbackError("a task of joining() could not be written in this transaction: call rollback()")
@@ -152,11 +152,13 @@ def _write_waiting(session: Session, state: _Transaction) -> None:
         state.is_writing = False
 
 
-def _commit_latecomers(session: Session, state: _Transaction) -> None:
+def _commit_late_tasks(session: Session, state: _TransactionState) -> None:
     """Commit what concurrent code has sent while the transaction ended. An error must not look like a failed COMMIT."""
     while entries := list(state.waiting):
         try:
-            sessions.commit_beside(session, state.connections, [(entry.row, entry.before) for entry in entries])
+            sessions.commit_after_transaction(
+                session, state.connections, [(entry.row, entry.before) for entry in entries]
+            )
         except SQLAlchemyError as error:
             names = ", ".join(sorted({task.name for task in _tasks_in(entries)}))
             _standard_log.error("The outbox has not confirmed %s: %s", names, type(error).__name__)
@@ -164,15 +166,15 @@ def _commit_latecomers(session: Session, state: _Transaction) -> None:
             state.waiting.popleft()
 
 
-def _state_of(session: Session) -> _Transaction:
-    return _BY_SESSION.get(session) or _BY_SESSION.setdefault(session, _Transaction())
+def _state_of(session: Session) -> _TransactionState:
+    return _BY_SESSION.get(session) or _BY_SESSION.setdefault(session, _TransactionState())
 
 
 def _depth_of(transaction: SessionTransaction | None) -> int:
     return 0 if transaction is None else int(transaction.nested) + _depth_of(transaction.parent)
 
 
-def _tasks_in(entries: Iterable[_Entry]) -> list[blocks.SentTask]:
+def _tasks_in(entries: Iterable[_DeferredTask]) -> list[blocks.SentTask]:
     return [entry.task for entry in entries if entry.task is not None]
 
 
@@ -231,7 +233,7 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
         if transaction.nested:
             uncommitted.warn_of(_tasks_in(state.roll_back(_depth_of(transaction))))
         elif state.ended_by is not None:
-            _commit_latecomers(session, state)
+            _commit_late_tasks(session, state)
     finally:
         state.ended_by, state.is_savepoint_ending = None, False
         if transaction.parent is None:
@@ -242,7 +244,7 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
 
 def _on_error(context: ExceptionContext) -> None:
     """After a deadlock, MySQL has rolled back the rows, but SQLAlchemy lets the application go on and commit."""
-    if context.connection is None or context.original_exception.args[:1] != (_DEADLOCK,):
+    if context.connection is None or context.original_exception.args[:1] != (_ER_LOCK_DEADLOCK,):
         return
     if (reference := _BY_CONNECTION.get(context.connection)) and (state := reference()) and state.ended_by is None:
         state.roll_back(0)

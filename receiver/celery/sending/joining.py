@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_OTHER_CONTEXT: Final = (
+_DIFFERENT_CONTEXTS_MESSAGE: Final = (
     "joining() began and ended in different contexts, as in a plain `def` dependency of FastAPI. The view could not"
     " join the session, so any task that it has sent was committed at once. Use joining() in an `async def`"
     " dependency, which also serves plain views and blocking sessions."
@@ -53,7 +53,7 @@ class _Joining:
         self._session = session
 
     def __enter__(self) -> None:
-        self._block = blocks.Block(_finder_for(self._session), blocks.current_block())
+        self._block = blocks.Block(_make_session_finder(self._session), blocks.current_block())
         self._token = blocks.INNERMOST.set(self._block)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
@@ -63,7 +63,7 @@ class _Joining:
         except ValueError:
             # An exception would roll back the rows of a request whose tasks are already committed.
             if not self._block.has_sent and error_type is not GeneratorExit:
-                _standard_log.error(_OTHER_CONTEXT)
+                _standard_log.error(_DIFFERENT_CONTEXTS_MESSAGE)
 
     def __call__(self, function: F) -> F:
         @wraps(function)
@@ -79,7 +79,7 @@ class _Joining:
         return cast("F", call_async if inspect.iscoroutinefunction(function) else call)
 
 
-def _finder_for(session: Any) -> Callable[[], Any]:
+def _make_session_finder(session: Any) -> Callable[[], Any]:
     can_defer = isinstance(session, AsyncSession | async_scoped_session) and CURRENT_CALL.get() is None
     if inspect.iscoroutinefunction(session.execute) and not can_defer:
         raise TypeError(_USE_RUN_SYNC)
@@ -88,9 +88,9 @@ def _finder_for(session: Any) -> Callable[[], Any]:
     return session if isinstance(session, scoped_session) else lambda: session
 
 
-def _session_in_scope(scoped: async_scoped_session[AsyncSession], of_block: AsyncSession) -> AsyncSession:
+def _session_in_scope(scoped: async_scoped_session[AsyncSession], block_session: AsyncSession) -> AsyncSession:
     """A thread or a child task that has no session uses that of the block, because nobody would commit a new one."""
     with suppress(RuntimeError):  # the usual scope is `current_task`, which raises this in a thread
         if scoped.registry.has():
             return scoped()
-    return of_block
+    return block_session

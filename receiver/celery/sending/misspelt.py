@@ -13,8 +13,8 @@ from receiver.celery.messages import concurrency
 from receiver.encryption.keys import ENCRYPT_ALL_SETTING
 from receiver.setup.spelling import similar_option, similar_setting
 
-_OF_CALL: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
-_OF_TASK: Final = (*_OF_CALL, "exactly_once")
+_CALL_OPTIONS: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
+_TASK_OPTIONS: Final = (*_CALL_OPTIONS, "exactly_once")
 
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
 
@@ -23,7 +23,7 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     """Check an app's tasks, schedule and settings. `checked` has the names in the environment and Django's settings."""
     for name, task in sorted(celery.tasks.items()):
         attributes = _attributes_of(task)
-        yield from _misspelt(f"task {name}", attributes, _OF_TASK)
+        yield from _find_misspellings(f"task {name}", attributes, _TASK_OPTIONS)
         if type(attributes.get(ENCRYPTED)) in {str, int}:
             yield IgnoredSetting(
                 f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?"
@@ -41,20 +41,22 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
             )
     for entry in (celery.conf.beat_schedule or {}).values():
         if isinstance(entry, Mapping):  # its name can have secret arguments
-            yield from _misspelt(f"periodic task {entry.get('task')}", entry.get("options") or {}, _OF_CALL)
-    of_transport = celery.conf.broker_transport_options or {}
-    yield from _misspelt("broker_transport_options", of_transport, ("transactional",))
-    for name in of_transport:
+            yield from _find_misspellings(
+                f"periodic task {entry.get('task')}", entry.get("options") or {}, _CALL_OPTIONS
+            )
+    transport_options = celery.conf.broker_transport_options or {}
+    yield from _find_misspellings("broker_transport_options", transport_options, ("transactional",))
+    for name in transport_options:
         if similar_option(str(name), (ENCRYPTED, "encrypt_all")):
             yield IgnoredSetting(
                 f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?"
             )
-    if unread := check_prefixed_setting(celery, "broker_transport_options"):
-        yield unread
+    if unread_setting := check_prefixed_setting(celery, "broker_transport_options"):
+        yield unread_setting
     for name in sorted(map(str, celery.conf.keys())):
-        if name not in checked and (meant := similar_setting(name)) and meant not in checked:
+        if name not in checked and (intended := similar_setting(name)) and intended not in checked:
             yield IgnoredSetting(
-                f"{name} is not a setting of Celery", f"set {meant} in the environment or Django's settings"
+                f"{name} is not a setting of Celery", f"set {intended} in the environment or Django's settings"
             )
 
 
@@ -71,7 +73,7 @@ def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
 
 def warn_of_call_options(name: str, options: Mapping[str, object]) -> None:
     """Log each misspelt option of a call, once for each task. No check at the start can see these."""
-    for ignored in _misspelt(f"a call of task {name}", options, _OF_CALL):
+    for ignored in _find_misspellings(f"a call of task {name}", options, _CALL_OPTIONS):
         _warn_once(ignored)
 
 
@@ -85,12 +87,14 @@ def _attributes_of(task: Any) -> dict[str, object]:
     return {name: value for owner in (*reversed(task.__class__.__mro__), task) for name, value in vars(owner).items()}
 
 
-def _misspelt(where: str, given: Mapping[str, object], options: tuple[str, ...]) -> Iterator[IgnoredSetting]:
+def _find_misspellings(
+    where: str, values: Mapping[str, object], known_options: tuple[str, ...]
+) -> Iterator[IgnoredSetting]:
     """All our options but the key are True or False, so a method `encrypt` is no near miss."""
-    for name, value in given.items():
-        meant = _option_like(str(name), options)
-        if meant and meant not in given and (isinstance(value, bool) or meant == concurrency.OPTION):
-            yield IgnoredSetting(f"{where}: {name} is not an option of Result Inbox", f"did you mean {meant}?")
+    for name, value in values.items():
+        intended = _cached_option_like(str(name), known_options)
+        if intended and intended not in values and (isinstance(value, bool) or intended == concurrency.OPTION):
+            yield IgnoredSetting(f"{where}: {name} is not an option of Result Inbox", f"did you mean {intended}?")
 
 
-_option_like: Final = lru_cache(maxsize=1000)(similar_option)
+_cached_option_like: Final = lru_cache(maxsize=1000)(similar_option)

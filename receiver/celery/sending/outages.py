@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_TRY_S: Final = 300
+_MAX_PAUSE_PER_ATTEMPT_S: Final = 300
 """So long do a task's time limits stand still for one try. The application's own connection may have no deadline."""
-_STALLS_AFTER_S: Final = 0.5
+_PAUSE_LIMITS_AFTER_S: Final = 0.5
 """So much of a first try is ordinary work, and counts. Otherwise, a task that writes in a loop would have no limit."""
 
 
@@ -35,7 +35,7 @@ def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
     from orbit.sdk.runner.processes.limits import time_limits_paused  # a sender needs none of the runner
 
     def around_try(has_failed: bool) -> AbstractContextManager[None]:
-        return time_limits_paused(_TRY_S, after_s=0 if has_failed else _STALLS_AFTER_S)
+        return time_limits_paused(_MAX_PAUSE_PER_ATTEMPT_S, after_s=0 if has_failed else _PAUSE_LIMITS_AFTER_S)
 
     return waiting_out_outages(OutageWaiter(context.cancelled.wait, around_try))
 
@@ -44,7 +44,7 @@ def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
     """Call a function that writes a task, or reads one. The task keeps its key, so a repetition cannot double it."""
     # Beat never sends a failed message again, so it waits without end. A signal still stops it.
     with waiting_out_outages(OutageWaiter(Event().wait)) if is_in_beat() else nullcontext():
-        return retry_during_outage(partial(function, *arguments), _can_repeat)
+        return retry_during_outage(partial(function, *arguments), _is_retryable)
 
 
 def is_in_beat() -> bool:
@@ -58,6 +58,6 @@ def is_in_beat() -> bool:
     return beat.Service.start.__code__ in callers
 
 
-def _can_repeat(error: Exception) -> bool:
+def _is_retryable(error: Exception) -> bool:
     """A sender only gets kombu's error outside of a transaction, and the driver's or Django's is its cause."""
     return isinstance(error, OperationalError) and error.__cause__ is not None and is_outage(error.__cause__)

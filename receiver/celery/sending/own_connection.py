@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from receiver.outbox.connections import OwnConnections
     from receiver.records.outbox.inserts import CompanionWrite
 
-_IN_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
+_ADVICE_FOR_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 
 
 def get_pool() -> OwnConnections:
@@ -39,28 +39,28 @@ def get_pool() -> OwnConnections:
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
     """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
     # In an empty context, because a result function may not write through another connection, and this one is meant.
-    with _for_backend() if row is None else nullcontext():
+    with _explain_missing_database() if row is None else nullcontext():
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 
 def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
     """Return the committed rows of a query. Raises kombu's OperationalError."""
-    with _for_backend():
+    with _explain_missing_database():
         return outages.call_with_retries(lambda: get_pool().fetch(query, values, OperationalError))
 
 
 @contextmanager
-def _for_backend() -> Iterator[None]:
+def _explain_missing_database() -> Iterator[None]:
     """Raise ImproperlyConfigured if there is no MySQL, as in tests that have only changed the transport."""
     if is_django_app_configured():
         from django.db import connections
 
         if connections[database_alias()].vendor != "mysql":
             raise ImproperlyConfigured(
-                f"the result backend needs MySQL in DATABASES[{database_alias()!r}]. {_IN_TESTS.format('CELERY_RESULT_BACKEND')}"
+                f"the result backend needs MySQL in DATABASES[{database_alias()!r}]. {_ADVICE_FOR_TESTS.format('CELERY_RESULT_BACKEND')}"
             )
     try:
         yield
     except SettingsError as error:
-        problem = f"the result backend needs its database: {error}. {_IN_TESTS.format('result_backend')}"
+        problem = f"the result backend needs its database: {error}. {_ADVICE_FOR_TESTS.format('result_backend')}"
         raise ImproperlyConfigured(problem) from None

@@ -26,10 +26,10 @@ def advice(celery: Any) -> str:
 def with_advice(problem: str, queue: str) -> str:
     """Add the advice to an error about a queue, unless Celery's settings name that queue."""
     apps = celery_apps()
-    if not apps or any(_is_of(celery, queue) for celery in apps):
+    if not apps or any(_belongs_to_celery(celery, queue) for celery in apps):
         return problem
     return f"{problem}. {advice(apps[0])}"
 
 
-def _is_of(celery: Any, queue: str) -> bool:
+def _belongs_to_celery(celery: Any, queue: str) -> bool:
     return queue in celery.amqp.queues or queue.startswith(celery.conf.event_queue_prefix)

@@ -14,7 +14,7 @@ from kombu.connection import ConnectionPool
 from kombu.pools import ProducerPool
 from kombu.resource import Resource
 
-_acquire: Final = Resource.acquire
+_original_acquire: Final = Resource.acquire
 
 
 def grow_on_demand() -> None:
@@ -22,18 +22,18 @@ def grow_on_demand() -> None:
     Resource.acquire = _acquire_or_grow
 
 
-@wraps(_acquire)
+@wraps(_original_acquire)
 def _acquire_or_grow(pool: Any, *arguments: Any, **options: Any) -> Any:
-    if not _is_ours(pool):
-        return _acquire(pool, *arguments, **options)
+    if not _is_pool_of_our_transport(pool):
+        return _original_acquire(pool, *arguments, **options)
     while True:  # another thread can take the new one first
         try:
-            return _acquire(pool, block=False)
+            return _original_acquire(pool, block=False)
         except pool.LimitExceeded:
             pool.release(pool.prepare(pool.new()))
 
 
-def _is_ours(pool: Any) -> bool:
+def _is_pool_of_our_transport(pool: Any) -> bool:
     if isinstance(pool, ProducerPool):
         pool = pool.connections
     return isinstance(pool, ConnectionPool) and "receiver.celery" in str(pool.connection.transport_cls)

@@ -27,14 +27,14 @@ NOTICE_VERSION: Final = "revocation"
 """This version of `ANNOUNCE` lets a worker of any queue tell the result backend, once the revocation is committed."""
 NOTICE_IDS_FIELD: Final = "revoked"
 
-_NOTICE: Final[Options] = exactly_once.DEFAULT_OPTIONS | {
+_NOTICE_OPTIONS: Final[Options] = exactly_once.DEFAULT_OPTIONS | {
     "version": NOTICE_VERSION,
     "payload_version": PAYLOAD_VERSION,
     "priority": 9,
     "timeout_s": None,
 }
-_TARGETS_IN_NOTICE: Final = 500
-_TERMINATING: Final[Mapping[TargetKind, TargetKind]] = {"id": "terminate id", "stamp": "terminate stamp"}
+_MAX_TARGETS_PER_NOTICE: Final = 500
+_TERMINATING_KINDS: Final[Mapping[TargetKind, TargetKind]] = {"id": "terminate id", "stamp": "terminate stamp"}
 
 
 def publish(method: str, arguments: Mapping[str, Any]) -> None:
@@ -42,27 +42,29 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
     terminates = method == "terminate" or arguments.get("terminate")
     signal_name = _signal_name(arguments.get("signal") or "SIGTERM") if terminates else None
     if method == "revoke_by_stamped_headers":
-        targets = _stamps(_as_mapping(arguments["headers"]))
+        targets = _targets_for_stamps(_as_mapping(arguments["headers"]))
     else:
         never_sent = collector.unsent_callback_ids if (collector := collecting.current_collector()) else ()
         targets = [
-            make_target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent
+            make_target("id", str(task_id))
+            for task_id in maybe_list(arguments["task_id"]) or ()
+            if task_id not in never_sent
         ]
     targets.sort()  # so that two callers lock the rows in the same order
     queue_id = writing.configured_queue()
-    for start in range(0, len(targets), _TARGETS_IN_NOTICE):
-        some = targets[start : start + _TARGETS_IN_NOTICE]
-        payload = json.dumps({NOTICE_IDS_FIELD: [one.text for one in some if one.kind == "id"]})
-        notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), new_id(), _NOTICE)
-        rows = _with_terminations(some) if terminates else some
-        writing.write(notice, before=[(INSERT, insert_parameters(one, queue_id, signal_name)) for one in rows])
+    for start in range(0, len(targets), _MAX_TARGETS_PER_NOTICE):
+        batch = targets[start : start + _MAX_TARGETS_PER_NOTICE]
+        payload = json.dumps({NOTICE_IDS_FIELD: [revoked.text for revoked in batch if revoked.kind == "id"]})
+        notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), new_id(), _NOTICE_OPTIONS)
+        rows = _with_terminations(batch) if terminates else batch
+        writing.write(notice, before=[(INSERT, insert_parameters(revoked, queue_id, signal_name)) for revoked in rows])
 
 
 def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     """Return all that can revoke the message with these headers."""
     stamps = headers.get("stamps")
     # The worker's parser can keep a number as its text.
-    by_stamp = _stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
+    by_stamp = _targets_for_stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
     return tuple(_with_terminations([make_target("id", str(headers.get("id"))), *by_stamp]))
 
 
@@ -72,29 +74,29 @@ def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
 
     if isinstance(celery.backend, DisabledBackend):
         return
-    ids = [one for one in notice[NOTICE_IDS_FIELD] if not celery.AsyncResult(one).ready()]
+    ids = [task_id for task_id in notice[NOTICE_IDS_FIELD] if not celery.AsyncResult(task_id).ready()]
     control.revoke(SimpleNamespace(app=celery), ids)
-    for one in ids:
-        state.revoked.discard(one)  # only the table decides what runs
+    for task_id in ids:
+        state.revoked.discard(task_id)  # only the table decides what runs
 
 
 def _with_terminations(targets: list[Target]) -> list[Target]:
-    return [*targets, *(Target(_TERMINATING[one.kind], one.text) for one in targets)]
+    return [*targets, *(Target(_TERMINATING_KINDS[revoked.kind], revoked.text) for revoked in targets)]
 
 
-def _signal_name(given: str | int) -> str:
+def _signal_name(name_or_number: str | int) -> str:
     try:
-        return signal.Signals(signals.signum(given)).name
+        return signal.Signals(signals.signum(name_or_number)).name
     except (AttributeError, TypeError, ValueError):
-        raise ValueError(f"signal: {given!r} is none; use a name such as 'SIGTERM'") from None
+        raise ValueError(f"signal: {name_or_number!r} is none; use a name such as 'SIGTERM'") from None
 
 
 def _as_mapping(headers: Mapping[str, Any] | list[str]) -> Mapping[str, Any]:
     """Celery's command line gives a list of `name=value`."""
-    return dict(one.split("=", 1) for one in headers) if isinstance(headers, list) else headers
+    return dict(header.split("=", 1) for header in headers) if isinstance(headers, list) else headers
 
 
-def _stamps(stamps: Mapping[str, Any]) -> list[Target]:
+def _targets_for_stamps(stamps: Mapping[str, Any]) -> list[Target]:
     targets = []
     for name, values in stamps.items():
         for value in values if isinstance(values, list | tuple) else [values]:

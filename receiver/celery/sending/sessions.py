@@ -36,9 +36,9 @@ def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWr
         raise
 
 
-def commit_beside(
+def commit_after_transaction(
     session: Session,
-    held: Mapping[Engine | Connection, Connection],
+    connections: Mapping[Engine | Connection, Connection],
     writes: Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]],
 ) -> None:
     """Commit tasks for a session whose transaction has ended. Raises SQLAlchemy's errors.
@@ -47,22 +47,22 @@ def commit_beside(
     bound to a connection with a transaction of its own, the tasks join that.
     """
     with ExitStack() as stack:
-        executor = _Beside(session, dict(held), stack)
+        executor = _ConnectionExecutor(session, dict(connections), stack)
         for row, before in writes:
             write(executor, row, before)
 
 
-class _Beside:
+class _ConnectionExecutor:
     """Executes where a session would. A second session would call the application's listeners again."""
 
-    def __init__(self, session: Session, held: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
-        self._session, self._held, self._stack = session, held, stack
+    def __init__(self, session: Session, connections: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
+        self._session, self._connections, self._stack = session, connections, stack
 
     def execute(self, statement: Any, **options: Any) -> Any:
         bind = self._session.get_bind(clause=statement)
-        connection = bind if isinstance(bind, Connection) else self._held.get(bind)
+        connection = bind if isinstance(bind, Connection) else self._connections.get(bind)
         if connection is None or connection.closed:
-            connection = self._held[bind] = self._stack.enter_context(bind.engine.connect())
+            connection = self._connections[bind] = self._stack.enter_context(bind.engine.connect())
         if not connection.in_transaction():
             self._stack.enter_context(connection.begin())
         return connection.execute(statement, **options)
@@ -83,9 +83,9 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
         return session.execute(insert)
     if shared:
         return session.execute(insert, execution_options={"schema_translate_map": {None: database}})
-    checked = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
+    handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
     try:
-        return session.execute(insert.values(handler=checked))
+        return session.execute(insert.values(handler=handler_or_null))
     except IntegrityError as error:
         if error.orig is None or not tenants.is_wrong_database_error(error.orig):
             raise

@@ -11,17 +11,17 @@ from celery import Task
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.apps import celery_apps
 
-_LOCKING: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton")}
+_LOCKING_BASE_CLASSES: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton")}
 """The package and name of each base class that takes a lock when a task is sent, and frees it when the task ends."""
 _ADVICE: Final = "give them transactional=False, or a rollback drops the task and its lock blocks later calls"
 
 
-def is_transactional(celery: Any, name: str, of_call: object = None) -> bool:
+def is_transactional(celery: Any, name: str, call_option: object = None) -> bool:
     """Whether a task joins its sender's transaction. Raises InvalidConfiguration.
 
     The option of the call wins over that of the task, and that over the one for all tasks.
     """
-    where, value = f"task {name}", of_call
+    where, value = f"task {name}", call_option
     if value is None:
         value = getattr(celery.tasks.get(name), "transactional", None)
     if value is None:
@@ -40,15 +40,19 @@ def is_transactional_send(callback: object) -> bool:
         return False
     if callback.func not in (task.delay, task.apply_async) or task.app not in celery_apps():
         return False
-    of_call = callback.keywords.get("transactional") if callback.func == task.apply_async else None
-    return not task.app.conf.task_always_eager and is_transactional(task.app, task.name, of_call)
+    call_option = callback.keywords.get("transactional") if callback.func == task.apply_async else None
+    return not task.app.conf.task_always_eager and is_transactional(task.app, task.name, call_option)
 
 
 def find_lock_warnings(celery: Any) -> Iterator[tuple[str, str]]:
     """Yield the tasks whose lock would outlast a rollback, with what to do. Raises InvalidConfiguration."""
-    if names := sorted(name for name, task in celery.tasks.items() if is_transactional(celery, name) and _locks(task)):
+    if names := sorted(
+        name for name, task in celery.tasks.items() if is_transactional(celery, name) and _takes_lock_when_sent(task)
+    ):
         yield f"unlocking of {', '.join(names)} after a rollback", _ADVICE
 
 
-def _locks(task: Any) -> bool:
-    return any((one.__module__.partition(".")[0], one.__name__) in _LOCKING for one in task.__class__.__mro__)
+def _takes_lock_when_sent(task: Any) -> bool:
+    return any(
+        (base.__module__.partition(".")[0], base.__name__) in _LOCKING_BASE_CLASSES for base in task.__class__.__mro__
+    )

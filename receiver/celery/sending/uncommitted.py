@@ -40,11 +40,11 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
     to the rows of that commit.
     """
     is_raising = sys.exception() is not None
-    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.outcome.has_raised)}:
+    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.block_exit.has_raised)}:
         _standard_log.warning(_WARNING, ", ".join(sorted(names)))
 
 
-class _Uncommitted:
+class _UncommittedTasks:
     """The tasks in the transaction of one connection."""
 
     def __init__(self, connection: Connection) -> None:
@@ -81,7 +81,7 @@ class _Uncommitted:
         del self.sent[self._savepoints.pop() if self._savepoints else 0 :]
 
 
-_BY_CONNECTION: Final[WeakKeyDictionary[Connection, _Uncommitted]] = WeakKeyDictionary()
+_BY_CONNECTION: Final[WeakKeyDictionary[Connection, _UncommittedTasks]] = WeakKeyDictionary()
 
 
 def watch(joined: Session | Connection, connection: Connection, task: SentTask) -> None:
@@ -89,7 +89,7 @@ def watch(joined: Session | Connection, connection: Connection, task: SentTask) 
     if has_autocommit(connection):
         return  # the application sends its own BEGIN and COMMIT, of which SQLAlchemy knows nothing
     if connection not in _BY_CONNECTION:
-        _BY_CONNECTION[connection] = _Uncommitted(connection)
+        _BY_CONNECTION[connection] = _UncommittedTasks(connection)
     tasks = joined.info[_INFO_KEY] = connection.info[_INFO_KEY] = _BY_CONNECTION[connection]
     tasks.sent.append(task)
 

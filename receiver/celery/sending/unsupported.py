@@ -23,7 +23,7 @@ _GOSSIP: Final = "workers do not talk to each other"
 _SCHEDULED: Final = "tasks with an eta wait in Orbit, not in a worker; use `orbit task list --state waiting`"
 _REVOKED: Final = "revocations are kept in the database, not in a worker"
 
-ADVICE: Final = {
+_ADVICE_BY_COMMAND: Final = {
     "pool_grow": _POOL,
     "pool_shrink": _POOL,
     "autoscale": _POOL,
@@ -49,8 +49,8 @@ class NotOffered(NotImplementedError, OSError):
 
 def check_command_supported(method: str) -> None:
     """Raise NotOffered for a command that cannot work here."""
-    if method in ADVICE:
-        raise NotOffered(as_typed(f"the outbox does not offer the command {method}: {ADVICE[method]}"))
+    if method in _ADVICE_BY_COMMAND:
+        raise NotOffered(as_typed(f"the outbox does not offer the command {method}: {_ADVICE_BY_COMMAND[method]}"))
 
 
 class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
@@ -62,7 +62,9 @@ class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
 
         The fixture `celery_worker` then starts it in a thread, and would wait for ever after an error there.
         """
-        raise NotOffered(as_typed(f"Celery's own worker cannot read the outbox: run `receiver work`. {_advice()}"))
+        raise NotOffered(
+            as_typed(f"Celery's own worker cannot read the outbox: run `receiver work`. {_advice_for_tests()}")
+        )
 
 
 @contextmanager
@@ -76,10 +78,10 @@ def add_test_advice_to_errors(celery: Any) -> Iterator[None]:
         yield
     except Exception as error:
         if str(celery.conf.broker_write_url).startswith("memory:") and not isinstance(error, InvalidRequest):
-            error.add_note(f"Tasks go to the outbox in MySQL, although broker_url is memory://. {_advice()}")
+            error.add_note(f"Tasks go to the outbox in MySQL, although broker_url is memory://. {_advice_for_tests()}")
         raise
 
 
-def _advice() -> str:
+def _advice_for_tests() -> str:
     name = "CELERY_BROKER_TRANSPORT" if is_django_app_configured() else "broker_transport"
     return f'For tests with a broker in memory, add this line to their settings: {name} = "memory"'

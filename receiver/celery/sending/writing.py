@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message, Submission
     from receiver.celery.sending.collecting import OutboxRows, OutcomeCollector
 
-_RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
+_DEFERRED_SUCCESSORS: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
-_KEPT: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
+_CAPTURED_WRITES: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
     "receiver_celery_kept", default=None
 )
-_ON_LOOP: Final = (
+_BLOCKS_LOOP_MESSAGE: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
 
@@ -47,25 +47,25 @@ def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission
 
     Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
     """
-    held: list[Submission] = []
-    token = _RUNNING.set((headers, held))
+    successors: list[Submission] = []
+    token = _DEFERRED_SUCCESSORS.set((headers, successors))
     try:
-        yield held
+        yield successors
     finally:
-        _RUNNING.reset(token)
-    for one in held:
-        write(one)
+        _DEFERRED_SUCCESSORS.reset(token)
+    for task in successors:
+        write(task)
 
 
 @contextmanager
 def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]]]:
     """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
-    kept: list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] = []
-    token = _KEPT.set(kept)
+    captured: list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] = []
+    token = _CAPTURED_WRITES.set(captured)
     try:
-        yield kept
+        yield captured
     finally:
-        _KEPT.reset(token)
+        _CAPTURED_WRITES.reset(token)
 
 
 def publish(celery: Any, message: Message) -> None:
@@ -78,7 +78,7 @@ def publish(celery: Any, message: Message) -> None:
         if (collector := collector_for(headers, transactional=transactional)) is not None:
             task = build_submission(celery, message)
             collector.add(task, build_rows(task), headers)
-        elif transactional or _held_with(headers) is not None or _KEPT.get() is not None:
+        elif transactional or _successor_list_for(headers) is not None or _CAPTURED_WRITES.get() is not None:
             send(headers, build_submission(celery, message))
         else:
             _commit_at_once(celery, message)
@@ -104,23 +104,23 @@ def _has_transaction() -> bool:
 
 def send(headers: Mapping[str, Any], task: Submission) -> None:
     """Write the task of a message, unless it is a successor of the running task."""
-    if (held := _held_with(headers)) is not None:
-        held.append(task)
+    if (successors := _successor_list_for(headers)) is not None:
+        successors.append(task)
     else:
         write(task)
 
 
-def _held_with(headers: Mapping[str, Any]) -> list[Submission] | None:
+def _successor_list_for(headers: Mapping[str, Any]) -> list[Submission] | None:
     """Return the list that holds a message back if it is the retry or the replacement of the running task."""
-    own, held = _RUNNING.get() or (None, [])
-    return held if own and is_successor(headers, own) else None
+    running_headers, successors = _DEFERRED_SUCCESSORS.get() or (None, [])
+    return successors if running_headers and is_successor(headers, running_headers) else None
 
 
 def _commit_at_once(celery: Any, message: Message) -> None:
     """Commit a task on a connection of our own, whatever transaction the sender has."""
     call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
-        raise TypeError(_ON_LOOP)  # all other results and leases would wait for the statement
+        raise TypeError(_BLOCKS_LOOP_MESSAGE)  # all other results and leases would wait for the statement
     # A result function can be rolled back and called again. With a derived key, its second call would send nothing,
     # although a plugin has taken a lock for that task.
     token = ORIGIN.set(ORIGIN.get() if call is None else None)
@@ -163,8 +163,8 @@ def write_row(
     row: dict[str, Any] | None, before: Sequence[CompanionWrite], *, transactional: bool = True, name: str | None = None
 ) -> None:
     """Like `write`, for a row of `build_rows` or for statements alone. A warning for a lost task has its `name`."""
-    if (kept := _KEPT.get()) is not None:
-        kept.append((row, before))
+    if (captured := _CAPTURED_WRITES.get()) is not None:
+        captured.append((row, before))
         return
     if transactional and (block := blocks.current_block()) and (find_session := block.find_session):
         from receiver.celery.sending import deferred
@@ -179,13 +179,13 @@ def write_row(
             return
     call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
-        raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
+        raise TypeError(_BLOCKS_LOOP_MESSAGE)  # the statement would wait for the loop that it blocks
     if transactional and is_django_app_configured():
         from receiver.django import sending
 
         outages.call_with_retries(sending.send, row, OperationalError, before)
     elif transactional and call is not None:
-        for statement in _statements(row, before):
+        for statement in _to_statements(row, before):
             call.sync_transaction.execute(statement)
     else:
         own_connection.commit(row, before)
@@ -193,10 +193,10 @@ def write_row(
 
 def build_statements(task: Submission) -> Iterator[Executable]:
     """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
-    return _statements(*build_rows(task))
+    return _to_statements(*build_rows(task))
 
 
-def _statements(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Iterator[Executable]:
+def _to_statements(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Iterator[Executable]:
     from receiver.outbox.statement import build_companion_statement, build_insert
 
     yield from map(build_companion_statement, before)

@@ -18,17 +18,17 @@ SELECT_OLD: Final = sql(
 SELECT_PART_SIZES: Final = sql(
     "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
 )
-_PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
+_SELECT_PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
 _LOCK_THESE: Final = "WHERE b.sha256 = $sha256 AND b.part IN ($parts) FOR UPDATE SKIP LOCKED"
 LOCK_PARTS: Final = replace(
     sql(
-        f"{_PARTS} STRAIGHT_JOIN receiver_bodies AS entry FORCE INDEX (by_time)"
+        f"{_SELECT_PARTS} STRAIGHT_JOIN receiver_bodies AS entry FORCE INDEX (by_time)"
         f" ON entry.part = b.part AND entry.written_at = b.written_at AND entry.sha256 = b.sha256 {_LOCK_THESE}"
     ),
-    oceanbase_text=sql(f"{_PARTS} {_LOCK_THESE}").text,
+    oceanbase_text=sql(f"{_SELECT_PARTS} {_LOCK_THESE}").text,
 )
 REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
-DATE_BODY: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
+_RESET_AGE: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
 
 
 class OldBody(NamedTuple):
@@ -43,7 +43,7 @@ class OldBody(NamedTuple):
 async def reset_age(body: OldBody, tx: Transaction) -> None:
     """Let a message begin to age now."""
     if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
-        await tx.execute(DATE_BODY, {"sha256": body.sha256})
+        await tx.execute(_RESET_AGE, {"sha256": body.sha256})
 
 
 async def delete_parts(body: OldBody, parts: list[int], tx: Transaction) -> int:

@@ -66,7 +66,7 @@ async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -
 
 def create_statement(ids: Collection[str], queue_id: str) -> Written:
     """Return the statement that locks these joins in their order, and creates the missing ones as UNKNOWN."""
-    return _CREATE_UNKNOWN.of([{"id": one, "queue_id": queue_id} for one in sorted(ids)])
+    return _CREATE_UNKNOWN.of([{"id": join_id, "queue_id": queue_id} for join_id in sorted(ids)])
 
 
 async def save(tx: Transaction, join: Join) -> None:

@@ -16,24 +16,24 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 
-_OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
-_BEGINS: Final = f"({_OTHER_TASK} OR receiver_joins.state = 'unknown')"
+_IS_NEW_RUN: Final = "receiver_joins.operation_key <> new.operation_key"
+_IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown')"
 # An application can send a frozen chord again, with the same ids, and that is a new run. The same key only means that
 # the statement is repeated. MySQL assigns from left to right, so the columns of the conditions are last.
 BEGIN: Final = (
     "INSERT INTO receiver_joins (join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing,"
     " state, changed_at) VALUES (%(join_id)s, %(key)s, %(queue_id)s, 0, 1, %(size)s, 0, 0, 0, 'waiting',"
     " UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
-    f" run = IF({_OTHER_TASK}, receiver_joins.run + 1, receiver_joins.run),"
-    f" succeeded = IF({_OTHER_TASK}, 0, receiver_joins.succeeded),"
-    f" failed = IF({_OTHER_TASK}, 0, receiver_joins.failed),"
-    f" size = IF({_BEGINS}, new.size, receiver_joins.size),"
-    f" changed_at = IF({_BEGINS}, new.changed_at, receiver_joins.changed_at),"
-    f" state = IF({_BEGINS}, new.state, receiver_joins.state),"
+    f" run = IF({_IS_NEW_RUN}, receiver_joins.run + 1, receiver_joins.run),"
+    f" succeeded = IF({_IS_NEW_RUN}, 0, receiver_joins.succeeded),"
+    f" failed = IF({_IS_NEW_RUN}, 0, receiver_joins.failed),"
+    f" size = IF({_IS_NEW_OR_UNKNOWN}, new.size, receiver_joins.size),"
+    f" changed_at = IF({_IS_NEW_OR_UNKNOWN}, new.changed_at, receiver_joins.changed_at),"
+    f" state = IF({_IS_NEW_OR_UNKNOWN}, new.state, receiver_joins.state),"
     " queue_id = new.queue_id, operation_key = new.operation_key"
 )
 _SET_SIZE: Final = "UPDATE receiver_joins SET size = %(size)s WHERE join_id = %(join_id)s"
-_ADD: Final = (
+_ADD_MEMBER: Final = (
     "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
     " VALUES (%(join_id)s, %(member_id)s, %(run)s, 1, NULL, 'PENDING')"
     " AS new ON DUPLICATE KEY UPDATE member_id = new.member_id"
@@ -52,17 +52,17 @@ def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
-def begin(chord: str, row: dict[str, Any]) -> CompanionWrite:
+def begin(group_id: str, row: dict[str, Any]) -> CompanionWrite:
     """Return the statement that goes with the INSERT of a chord's blocked row."""
     key, queue_id = str(row["operation_key"]), row["queue_id"]
-    return BEGIN, {"join_id": chord_join_id(chord), "key": key, "queue_id": queue_id, "size": None}
+    return BEGIN, {"join_id": chord_join_id(group_id), "key": key, "queue_id": queue_id, "size": None}
 
 
-def set_size(chord: str, size: int) -> CompanionWrite:
+def set_size(group_id: str, size: int) -> CompanionWrite:
     """Return the statement for the number of members. Celery knows it before it sends the last, which so decides."""
-    return _SET_SIZE, {"join_id": chord_join_id(chord), "size": size}
+    return _SET_SIZE, {"join_id": chord_join_id(group_id), "size": size}
 
 
-def add_member(chord: str, member_id: str, run: int) -> CompanionWrite:
+def add_member(group_id: str, member_id: str, run: int) -> CompanionWrite:
     """Return the statement for `add_to_chord`. It leaves the join's row alone, which results would have to wait for."""
-    return _ADD, {"join_id": chord_join_id(chord), "member_id": member_id, "run": run}
+    return _ADD_MEMBER, {"join_id": chord_join_id(group_id), "member_id": member_id, "run": run}

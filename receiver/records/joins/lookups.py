@@ -20,14 +20,14 @@ from receiver.records.outbox.states import RowState
 MEMBERS_NAMED: Final = 5
 """At most this many members of one flow are read."""
 
-_JOIN: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
-_ITS_ROW: Final = (
+_JOIN_COLUMNS: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
+_BLOCKED_ROW_OF_JOIN: Final = (
     "receiver_outbox AS o FORCE INDEX (PRIMARY)"
     f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{RowState.BLOCKED}'"
 )
-_BY_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
+_JOINS_IN_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
 _IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER_PREFIX)}) = '{AFTER_PREFIX}'"
-_OF_AFTER: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
+_IS_AFTER_IN_QUEUE: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
 
 PROBE_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
 TABLES_EXIST: Final = sql(
@@ -37,56 +37,58 @@ TABLES_EXIST: Final = sql(
 
 BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
 BY_KEY: Final = sql(
-    f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
+    f"SELECT {_JOIN_COLUMNS} FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
-COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT $most) AS found")
+COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STATE} LIMIT $most) AS found")
 NEWEST_IN_STATE: Final = sql(
-    f"SELECT {_JOIN}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
-    f" FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
-    f" LEFT JOIN {_ITS_ROW} ORDER BY j.changed_at DESC"
+    f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
+    f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
+    f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN} ORDER BY j.changed_at DESC"
 )
 OLDEST_IN_STATE: Final = sql(
-    f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_BY_STATE} ORDER BY changed_at LIMIT $most) AS j"
-    f" LEFT JOIN {_ITS_ROW}"
+    f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_JOINS_IN_STATE} ORDER BY changed_at LIMIT $most) AS j"
+    f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN}"
 )
 HELD_BY_FAILURE: Final = sql(
-    f"SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state) STRAIGHT_JOIN {_ITS_ROW}"
-    f" WHERE j.state = '{JoinState.HELD}' AND {_OF_AFTER} AND j.failed AND NOT j.any_end"
+    f"SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state) STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
+    f" WHERE j.state = '{JoinState.HELD}' AND {_IS_AFTER_IN_QUEUE} AND j.failed AND NOT j.any_end"
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
 
-_BY_MEMBER: Final = (
+_MEMBERS_WITH_JOINS: Final = (
     "receiver_members AS m FORCE INDEX (by_member)"
     " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
 )
 JOINS_WAITING_FOR: Final = sql(
-    f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {_BY_MEMBER} LEFT JOIN receiver_outbox AS o"
+    f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {_MEMBERS_WITH_JOINS} LEFT JOIN receiver_outbox AS o"
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
-    f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_OF_AFTER}"
+    f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_IS_AFTER_IN_QUEUE}"
 )
 KEYS_WAITING_FOR: Final = sql(
-    f"SELECT j.operation_key FROM {_BY_MEMBER}"
+    f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
     f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
 )
-_AMONG: Final = f"SELECT DISTINCT m.member_id FROM {_BY_MEMBER} AND j.run = m.run WHERE m.member_id IN ($ids)"
-MEMBERS_OF_AFTER: Final = sql(f"{_AMONG} AND {_OF_AFTER}")
+_MEMBERS_AMONG_IDS: Final = (
+    f"SELECT DISTINCT m.member_id FROM {_MEMBERS_WITH_JOINS} AND j.run = m.run WHERE m.member_id IN ($ids)"
+)
+MEMBERS_OF_AFTER: Final = sql(f"{_MEMBERS_AMONG_IDS} AND {_IS_AFTER_IN_QUEUE}")
 MEMBERS_OF_CHORDS: Final = sql(
-    f"{_AMONG} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
+    f"{_MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
 )
 
-_OF_JOIN: Final = "FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
-MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {_OF_JOIN} AND member_id IN ($members)")
+_FROM_MEMBERS_OF_RUN: Final = "FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
+MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {_FROM_MEMBERS_OF_RUN} AND member_id IN ($members)")
 MEMBERS_BY_STATE: Final = sql(
-    f"SELECT member_id, state {_OF_JOIN} AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
+    f"SELECT member_id, state {_FROM_MEMBERS_OF_RUN} AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
 )
 FAILED_MEMBERS: Final = sql(
-    f"SELECT member_id {_OF_JOIN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
+    f"SELECT member_id {_FROM_MEMBERS_OF_RUN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
 )
-ANY_ADDED: Final = sql(f"SELECT 1 {_OF_JOIN} AND added AND state = $state LIMIT 1")
-HAS_POSITION: Final = sql(f"SELECT 1 {_OF_JOIN} AND position = $position LIMIT 1")
-HAS_ENDED: Final = sql(f"SELECT 1 {_OF_JOIN} AND member_id = $member AND state <> '{PENDING}'")
+ANY_ADDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
+HAS_POSITION: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
+HAS_ENDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
 
 OPEN_MEMBERS: Final = sql(
     "SELECT j.join_id, m.member_id, m.state, o.state, o.reason, v.state FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
@@ -124,9 +126,9 @@ class ListedJoin(NamedTuple):
 
 async def fetch_newest(rows: RowReader, state: JoinState, most: int) -> list[ListedJoin]:
     """Return the newest joins in a state, or none without the tables. Raises NotCommitted. Safe to cancel."""
-    found = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
+    listed = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
     return [
-        ListedJoin(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in found
+        ListedJoin(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in listed
     ]
 
 
@@ -142,7 +144,7 @@ async def fetch_by_ids_or_keys(
 
     The row of a chord with a large callback only refers to its message, and so does not name its join.
     """
-    found = await fetch_by_ids(rows, ids)
+    joins = await fetch_by_ids(rows, ids)
     for state in states:
-        found += map(Join._make, await rows.fetch(BY_KEY, state=state.value, keys=large_keys))
-    return found
+        joins += map(Join._make, await rows.fetch(BY_KEY, state=state.value, keys=large_keys))
+    return joins

@@ -10,17 +10,17 @@ from receiver.records.access import execute_each, sql
 from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES
 
 _JOINS: Final = "receiver_joins AS j FORCE INDEX (PRIMARY)"
-_VERSION: Final = "j.changed_at, j.join_id, j.state, j.run"
-_OPEN: Final = ", ".join(f"'{state}'" for state in OPEN_JOIN_STATES)
-_VIEW: Final = (
+_VERSION_COLUMNS: Final = "j.changed_at, j.join_id, j.state, j.run"
+_OPEN_STATES: Final = ", ".join(f"'{state}'" for state in OPEN_JOIN_STATES)
+_FROM_NEWEST_VIEW: Final = (
     "FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
     " ORDER BY v.task_version DESC LIMIT 1"
 )
 SELECT_ANY: Final = sql("SELECT 1 FROM receiver_joins LIMIT 1")
 SELECT_OLD: Final = sql(
-    f"SELECT {_VERSION}, j.operation_key, o.state, o.due_at, o.chosen_queue_id,"
-    f" (SELECT v.state {_VIEW}), (SELECT v.updated_at {_VIEW}) FROM receiver_joins AS j FORCE INDEX (by_state)"
+    f"SELECT {_VERSION_COLUMNS}, j.operation_key, o.state, o.due_at, o.chosen_queue_id,"
+    f" (SELECT v.state {_FROM_NEWEST_VIEW}), (SELECT v.updated_at {_FROM_NEWEST_VIEW}) FROM receiver_joins AS j FORCE INDEX (by_state)"
     " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id"
     " WHERE j.state = $state AND j.queue_id IN ($queue_id, '') AND j.changed_at >= $at"
@@ -29,15 +29,15 @@ SELECT_OLD: Final = sql(
 )
 WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
-    f" WHERE state IN ({_OPEN}) AND operation_key IN ($keys)"
+    f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
 )
-LOCK: Final = sql(f"SELECT {_VERSION} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
+_LOCK_JOINS: Final = sql(f"SELECT {_VERSION_COLUMNS} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
 LOCK_MEMBERS: Final = sql(
     "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
     " LIMIT $most FOR UPDATE SKIP LOCKED"
 )
 DELETE_MEMBER: Final = sql("DELETE FROM receiver_members WHERE join_id = $id AND member_id = $member_id")
-EMPTY: Final = sql(
+_SELECT_WITHOUT_MEMBERS: Final = sql(
     f"SELECT j.join_id FROM {_JOINS} WHERE j.join_id IN ($ids)"
     " AND (SELECT 1 FROM receiver_members AS m FORCE INDEX (PRIMARY) WHERE m.join_id = j.join_id LIMIT 1) IS NULL"
 )
@@ -66,10 +66,12 @@ class OldJoin(NamedTuple):
 
 async def delete(joins: Sequence[OldJoin], most: int, tx: Transaction) -> bool:
     """Delete some members of those joins that have not changed, and each join after its last. Return if more remain."""
-    unchanged = {(one.changed_at, one.id, one.state, one.run) for one in joins}
-    ids = [row[1] for row in await tx.fetch(LOCK, {"ids": [one.id for one in joins]}) if tuple(row) in unchanged]
+    unchanged = {(join.changed_at, join.id, join.state, join.run) for join in joins}
+    ids = [
+        row[1] for row in await tx.fetch(_LOCK_JOINS, {"ids": [join.id for join in joins]}) if tuple(row) in unchanged
+    ]
     if not ids:
         return False
-    members = await execute_each(tx, DELETE_MEMBER, await tx.fetch(LOCK_MEMBERS, {"ids": ids, "most": most}))
-    await execute_each(tx, DELETE, await tx.fetch(EMPTY, {"ids": ids}))
-    return members == most
+    deleted_members = await execute_each(tx, DELETE_MEMBER, await tx.fetch(LOCK_MEMBERS, {"ids": ids, "most": most}))
+    await execute_each(tx, DELETE, await tx.fetch(_SELECT_WITHOUT_MEMBERS, {"ids": ids}))
+    return deleted_members == most

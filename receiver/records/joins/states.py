@@ -67,6 +67,6 @@ def after_join_id(key: str, queue_id: str) -> str:
     return f"{AFTER_PREFIX}{key} {queue_id}".rstrip()
 
 
-def chord_join_id(chord: str) -> str:
+def chord_join_id(group_id: str) -> str:
     """Return the id of the join for the `stored_id` of a chord's group."""
-    return CHORD_PREFIX + chord
+    return CHORD_PREFIX + group_id
