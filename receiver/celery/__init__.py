@@ -1,24 +1,27 @@
-"""Celery on the outbox: `broker_transport = "receiver.celery:Transport"`. What a task means is Celery's own business.
+"""Run an application's Celery tasks on MySQL instead of a broker: `broker_transport = "receiver.celery:Transport"`.
 
-extension         what an App asks of Celery
-worker/           stands in for Celery's worker: its settings, signals and bootsteps, revocations and rate limits
-transport         takes the messages that Celery publishes
+The transport writes each message into the outbox, a table in the application's database. From there it goes to Orbit,
+the task queue. Our worker takes it and hands it to Celery's own tracer, so Celery still decides what a task does.
+
+extension         plugs Celery into an App
+worker/           replaces Celery's worker: its settings, signals and bootsteps, revocations and rate limits
+transport         the kombu transport, which takes the messages that Celery publishes
 beat/             runs Celery's scheduler in one of the workers
 control/          remote control, through a table
-running/          the steps of a run in a worker's slot
+running/          runs a task in a worker
 backend           the result backend
-exactly_once/     what only serves that option
-other_backends/   what only serves other result backends
-results/          what only serves our result backend: a task's outcome, and chords
-tracer/           Celery's own request and tracer
+exactly_once/     runs a task that has this option in the transaction that stores its result
+other_backends/   supports result backends other than ours
+results/          supports our result backend: a task's outcome, and chords
+tracer/           calls Celery's own request and tracer
 sending/          finds the transaction for a message, and writes it
 apps              finds Celery's app, and the App that runs its tasks
-database          the database in Celery's settings
-failures          how an exception is stored
-messages/         a message as a task of Orbit, and back
+database          reads the database's URL from Celery's settings
+failures          converts a task's exception into its stored forms
+messages/         converts a message into a task of Orbit, and back
 
-Each imports only what stands below it. `backend` and `failures` must keep their paths, because a pickled `AsyncResult`
-and a stored exception name them.
+Each imports only what is listed below it. `backend` and `failures` must keep their paths, because a pickled
+`AsyncResult` and a stored exception name them.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,9 @@
-"""Find Celery's app, and the App that runs its tasks."""
+"""Find the Celery apps of this process, and the `receiver.App` that runs the tasks of each.
+
+Two kinds of app meet here. A parameter `celery` is always an instance of `celery.Celery`. An `App` is ours: it holds
+the tasks and result functions that `receiver work` runs. The decorators `on_success` and `on_failure` add result
+functions to a Celery task, which are called in the transaction that stores the task's result.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 TRANSPORT: Final = "receiver.celery:Transport"
 RESULT_FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
-"""Each task, whether its function is for a success, and the function. Asking a task for its name would be too early."""
+"""What the decorators have registered, as (task, whether it is for a success, function). The worker reads this
+later. It holds the task itself, because reading the name of a lazy task during an import would be too early."""
 _APPS: Final[dict[Any, App]] = {}
 
 
@@ -42,20 +48,21 @@ def _register_result_function(task: Any, is_for_success: bool, function: F) -> F
 
 
 def celery_apps() -> list[Any]:
-    """Return the Celery apps of this process that name the transport."""
+    """Return the Celery apps of this process that use our transport."""
     return [celery for celery in list(_get_active_apps()) if uses_our_transport(celery)]
 
 
 def uses_our_transport(celery: Any) -> bool:
-    """Whether a Celery app names the transport."""
+    """Whether the setting `broker_transport` of a Celery app names our transport."""
     return "receiver.celery" in str(celery.conf.broker_transport)
 
 
 def find_sending_app(message: Message) -> Any:
-    """Return the app that has sent a message, or None if no app names the transport.
+    """Return the Celery app that has sent a message, or None if no app uses our transport.
 
-    kombu does not tell a transport, and apps share their connections. They also share their tasks by default, so the
-    task's name is not enough. But a call has its app's id as `reply_to`, and a running task sends its next steps.
+    kombu does not tell a transport who sends, and apps share their connections. They also share their tasks by default,
+    so the task's name is not enough. There are two better hints: a call has its app's id as `reply_to`, and the next
+    steps of a canvas are sent by the app of the running task.
     """
     apps, running_task = celery_apps(), get_current_worker_task()
     callers = [app for app in apps if app.thread_oid == message["properties"].get("reply_to")]
@@ -67,7 +74,7 @@ def find_sending_app(message: Message) -> Any:
 
 
 def resolve_app_name(app_option: str) -> str:
-    """Return `module:name` of the app that `celery -A` finds for a name in another form. Raises SettingsError."""
+    """Return `module:name` for any value that `celery -A` accepts, such as a package's name. Raises SettingsError."""
     try:
         app = find_app(app_option)
     except Exception as error:  # noqa: BLE001 - the application's modules can do anything
@@ -93,7 +100,10 @@ def app_of(celery: Any) -> App:
 
 
 def _new_app() -> App:
-    """A process that only sends tasks needs no App, and one without Django cannot import the project's."""
+    """Return the Django project's App, or else a new one.
+
+    The imports are late: a process that only sends tasks needs no App, and one without Django has no project.
+    """
     if is_django_app_configured():
         from receiver.django.project import app
 

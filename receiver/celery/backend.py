@@ -1,8 +1,14 @@
 """Celery's result backend in the application's database: `result_backend = "receiver.celery:Backend"`.
 
-What belongs to a task's end is only collected, and commits with the task's result; see `collecting`. All else, such as
-`update_state`, commits at once on a connection of our own, as it would with Redis. Reads use such a connection too, so
-they see what is committed now, whatever the caller's transaction has seen.
+Celery's tracer calls `mark_as_done` or a similar method when a task finishes. From then on, the states that it stores
+are not written. They are gathered in an `OutcomeCollector`, and commit later in one transaction with the task's result
+and its next steps; see `sending.collecting`.
+
+Every other write, such as `update_state`, commits at once on a separate connection, as it would with Redis. Reads use
+such a connection too, so they see what is committed now, whatever the caller's transaction has seen.
+
+A state is a row of `receiver_results`. Its *content* is Celery's serialized `meta` dictionary as text, which may be
+encrypted. A large content is split into several rows.
 """
 
 from __future__ import annotations
@@ -37,9 +43,10 @@ from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
 _MAX_OPEN_CHORDS: Final = 1000
-"""Chords that are nested are open at the same time, and one whose sender has raised an exception stays open."""
+"""How many chords can be in the middle of being sent. Nested chords are open at the same time, and one whose sender
+has raised an exception is never closed, so the oldest are dropped."""
 _RAISED_FIELD: Final = "raised"
-"""The member of a state that has the task's own exception, if a hook has replaced that with something else."""
+"""The field of `meta` that keeps the task's own exception if a hook has replaced `result` with something else."""
 _IMPORTED_TOO_LATE: Final = (
     "the async task {} has not run, because apply() was called before anything of Result Inbox was imported; add"
     " `import receiver` to the module of your Celery app"
@@ -47,7 +54,7 @@ _IMPORTED_TOO_LATE: Final = (
 
 
 class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # - Celery ships no types
-    """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is away.
+    """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is down.
 
     Airflow only reads in bulk from a key-value store. So this is one, but only for reading the states of tasks.
     """
@@ -62,7 +69,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
-        """For each chord that is being sent, how to write its size."""
+        """By the id of its group, the function that writes the size of each chord that is being sent."""
         errbacks.intercept_inline_errbacks(self)
         bulk.install()
 
@@ -71,7 +78,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         return "receiver.celery:Backend"
 
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any) -> None:
-        """From here on, the running task's end is collected. The same holds for the next three methods.
+        """Store a success. From this call on, what the running task stores is collected as part of its outcome.
 
         Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
         """
@@ -93,7 +100,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         *arguments: Any,
         **options: Any,
     ) -> None:
-        """See `mark_as_done`. Without a request, this only stores a state, and changes nothing that follows.
+        """Like `mark_as_done`, for a failure. Without a request, this only stores a state, and cancels no step.
 
         As with Redis, a hook cannot take back its task's success. The worker still can, as for a time limit.
         """
@@ -106,14 +113,17 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         members.fail_unreached_steps(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
-        """See `mark_as_done`."""
+        """Like `mark_as_done`, for a retry."""
         _note_task_ended(task_id)
         return super().mark_as_retry(task_id, *arguments, **options)
 
     def mark_as_revoked(
         self, task_id: str, reason: str = "", request: Any = None, *arguments: Any, **options: Any
     ) -> None:
-        """See `mark_as_done`. If the task's chain is a member of a chord, that fails. In Celery, it waits for ever."""
+        """Like `mark_as_done`, for a revocation.
+
+        If the task's chain is in the header of a chord, that chord fails. In plain Celery, it would wait for ever.
+        """
         _note_task_ended(task_id)
         super().mark_as_revoked(task_id, reason, request, *arguments, **options)
         if getattr(request, "chain", None):
@@ -124,7 +134,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def _store_result(
         self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object
     ) -> object:
-        """Raises EncodeError for a value that is too large, with which the tracer fails the task."""
+        """Commit a state at once, or collect it if the running task has finished. A collected success is final.
+
+        Raises EncodeError for a value that is too large, with which the tracer fails the task.
+        """
         row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
             running_collector = collecting.current_collector()
@@ -137,6 +150,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def _build_state(
         self, task_id: str, result: object, state: str, traceback: str | None, request: Any
     ) -> BackendState:
+        """Serialize a state. An exception that is too large is truncated, and such a value raises EncodeError."""
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
             meta["root_id"] = getattr(request, "root_id", None)  # for the callback
@@ -172,7 +186,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         return meta
 
     def _exception_in(self, meta: dict[str, Any]) -> Any:
-        """Return the stored exception, or else the task's own, or else Celery's complaint about what is stored."""
+        """Return the stored exception, or else the task's own, or else the error from decoding what is stored."""
         try:
             return self.exception_to_python(meta["result"])
         except Exception as decode_error:  # noqa: BLE001 - its class depends on what the application has stored
@@ -187,7 +201,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
     @property
     def _expires_s(self) -> int:
-        """As in Celery, results never expire with None or 0."""
+        """The setting `result_expires` in seconds. As in Celery, results never expire with None or 0."""
         return min(math.ceil(float(self.expires or 0)) or NEVER_S, NEVER_S)
 
     def _get_task_meta_for(self, task_id: str) -> dict[str, Any]:
@@ -212,9 +226,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def wait_for(
         self, task_id: str, *arguments: Any, on_interval: Callable[[], object] | None = None, **options: Any
     ) -> Any:
-        """As with Redis, call `on_interval` after the last look too. With it, `get` raises the error of a parent.
+        """Poll until a task is ready. As with Redis, `on_interval` is also called after the last poll.
 
-        Otherwise, the timing would decide whether a chord raises the exception of its member, or a ChordError.
+        `AsyncResult.get` uses that callback to raise the error of a parent. Without the last call, the timing would
+        decide whether a chord raises the exception of a task in its header, or a ChordError.
         """
         wait = WaitHint()
 
@@ -289,7 +304,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         own_connection.commit(None, [results.forget(stored_id(group_id), results.GROUP_PART)])
 
     def apply_chord(self, header_result_args: Sequence[Any], body: Any, **options: Any) -> None:
-        """Write the chord's join, before any member is sent. With another transport, as in tests, Celery polls."""
+        """Write the row that counts a chord's header, before any task of the header is sent.
+
+        With another transport, as in tests, Celery polls with its task `chord_unlock` instead.
+        """
         if self.app in celery_apps():
             group_id, header = header_result_args[:2]
             self._open_chords[group_id] = chords.begin_chord(self.app, group_id, header, body)
@@ -297,7 +315,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             super().apply_chord(header_result_args, body, **options)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Celery also calls this for a group at the end of a member's chain, which is no chord."""
+        """Write the size of a chord's header. Celery also calls this for a group that ends a chain in the header.
+
+        Such a group is no chord, and is ignored.
+        """
         if (write_size := self._open_chords.pop(group_id, None)) is not None:
             write_size(chord_size)
 
@@ -309,7 +330,11 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             super().add_to_chord(group_id, result)
 
     def on_chord_part_return(self, request: Any, state: str, result: object, **_: object) -> None:
-        """Collect the member's end. The callback needs its value also if the task ignores its result."""
+        """Report that a task of a chord's header has finished.
+
+        The chord's body needs the task's value even with `ignore_result`. It is then stored in a row that has already
+        expired, which only the chord reads.
+        """
         if not (request.id and request.group):
             return
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
@@ -325,24 +350,27 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
 
 def _note_task_ended(task_id: str, *, failed: bool = False) -> None:
+    """Tell the collector of the running task, if there is one, that Celery marks a task as finished."""
     if (collector := collecting.current_collector()) is not None:
         collector.note_end(task_id, failed=failed)
 
 
 def _collected_content(result_id: str) -> str | None:
-    """A hook of the running task sees its end, as it would with any other backend."""
+    """Return a state that is collected but not yet committed, so that hooks see it as with any other backend."""
     collector = collecting.current_collector()
     state = None if collector is None else collector.states.get(result_id)
     return state.content if state and state.expires_s else None
 
 
 def _unpack_content(content: str) -> bytes | str:
+    """Return the serialized `meta` in a content, decrypted if necessary."""
     if contents.has_ciphertext(content):
         note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
     return contents.decode_content(content)
 
 
 def _load_whole_content(result_id: str, content: str) -> str:
+    """Return a content, and read its pieces if it only refers to them. Raises BackendError if one is missing."""
     if not (parts := results.referenced_parts(content)):
         return content
     rows = own_connection.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})

@@ -1,4 +1,7 @@
-"""The database that Celery's setting `receiver_database_url` names. In a Django project, DATABASES does that instead.
+"""Find the database that Celery's setting `receiver_database_url` names. A Django project uses DATABASES instead.
+
+The rest of the receiver reads its database as a DSN from an environment variable. The functions here convert the
+setting, which is a URL of SQLAlchemy, and supply that variable for senders, workers and commands.
 
 A process has one database for its tasks. kombu does not tell a transport which app sends a message, and a task's next
 steps commit with its outcome. So apps that name different databases are refused, and nothing is guessed.
@@ -42,9 +45,10 @@ def _url_to_dsn(url: object) -> str:
 
 
 def dsn_variable_from_celery(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the DSN's variable if it is not set, and an app names the database. Raises SettingsError and InvalidDSN.
+    """Return `{DSN_VARIABLE: dsn}` if a Celery app names the database and `variables` lacks it, and otherwise `{}`.
 
-    As with Django, a variable that is set can give another account or address, but not another database.
+    As with Django, a variable that is set can give another account or address, but not another database. Raises
+    SettingsError and InvalidDSN.
     """
     dsn = _dsn_of_process()
     if dsn is None:
@@ -61,7 +65,10 @@ def dsn_variable_from_celery(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def database_variables() -> Mapping[str, str]:
-    """Return variables that have the DSN for a sender, and maybe nothing else. Raises SettingsError and InvalidDSN."""
+    """Return the environment from which a sender reads its DSN. It may have nothing else.
+
+    Raises SettingsError and InvalidDSN.
+    """
     variables = dsn_variable_from_celery(os.environ) or os.environ
     if not (variables.get(DSN_VARIABLE) or variables.get(f"{DSN_VARIABLE}_FILE")):
         raise SettingsError(
@@ -72,9 +79,9 @@ def database_variables() -> Mapping[str, str]:
 
 
 def environment_for_app(celery: Any) -> dict[str, str]:
-    """Return a copy of the environment with the app's database, and let advised commands name the app.
+    """Return a copy of the environment with the app's database. Raises SettingsError and InvalidDSN.
 
-    Raises SettingsError and InvalidDSN.
+    If the database comes from the app, commands that our messages suggest need that app too, so this notes its name.
     """
     dsn_variable = dsn_variable_from_celery(os.environ)
     if dsn_variable and advice.program is None:
@@ -83,6 +90,7 @@ def environment_for_app(celery: Any) -> dict[str, str]:
 
 
 def _dsn_of_process() -> str | None:
+    """Return the DSN that the Celery apps agree on, or None if none has one. Raises SettingsError."""
     if len(dsns := _dsns_of_apps()) > 1:
         _collect_garbage_once(frozenset(dsns))
         dsns = _dsns_of_apps()
@@ -97,7 +105,10 @@ def _dsn_of_process() -> str | None:
 
 @lru_cache(maxsize=1)
 def _collect_garbage_once(_conflict: frozenset[str]) -> None:
-    """Celery lists an app until it is collected, such as that of an earlier test. This is too slow for each task."""
+    """Free unused apps, such as that of an earlier test, which Celery lists until they are garbage collected.
+
+    That is too slow for each task, so the cache lets it happen once for the same set of conflicting DSNs.
+    """
     gc.collect()
 
 
@@ -107,7 +118,7 @@ def _dsns_of_apps() -> dict[str, str]:
 
 
 def _import_name_of(celery: Any) -> str:
-    """Return `module:name`, or a placeholder for an app that a factory has made."""
+    """Return `module:name` of a Celery app, or a placeholder for one that a factory has made."""
     for module_name, module in list(sys.modules.items()):
         # The exact type, because a look at a lazy module would import it.
         if type(module) is type(sys) and not module_name.startswith(("__", "celery.")):

@@ -1,4 +1,8 @@
-"""Celery as an extension of App. A process that has not imported Celery does not import it here either."""
+"""The hooks through which `receiver.App` supports Celery; `receiver.app.extension` says when each is called.
+
+Every App loads this module. So each method imports what it needs only when it is called, and a process that has not
+imported Celery does not import it here either.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _APP_MODULE: Final = "celery.app.base"
 
 
 class CeleryExtension(Extension["App"]):
-    """An App uses Celery if its attribute `celery` has a Celery app."""
+    """Does nothing for an App unless its attribute `celery` has a Celery app."""
 
     def app_for(self, found: object) -> App | None:
         """Return the App that runs the tasks of a Celery app."""
@@ -30,7 +34,10 @@ class CeleryExtension(Extension["App"]):
         return app_of(found)
 
     def after_discovery(self, project: App) -> None:
-        """A project imports its Celery app in its `__init__.py`, or in a module with tasks."""
+        """Attach the Celery app of a Django project, once its modules with tasks are imported. Raises SettingsError.
+
+        A project imports its Celery app in its `__init__.py`, or in one of those modules.
+        """
         from orbit.runtime.settings import SettingsError
         from receiver.django.installed import django_settings
 
@@ -55,13 +62,13 @@ class CeleryExtension(Extension["App"]):
             registrar_for(app).add_new()
 
     def permissions(self, app: App) -> Collection[Permission]:
-        """A retry cancels the task that it replaces."""
+        """Return what the worker needs in Orbit. It must cancel tasks, because a retry cancels the one it replaces."""
         from orbit.protocol.http.permissions import Permission
 
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
 
     def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Check Celery's tasks, schedule and settings."""
+        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect."""
         if app.celery is None:
             return ()
         from receiver.celery.sending.misspelt import find_ignored_options
@@ -69,7 +76,7 @@ class CeleryExtension(Extension["App"]):
         return find_ignored_options(app.celery, checked)
 
     def encryption_options(self, app: App) -> Mapping[str, object]:
-        """Read the attribute of each task."""
+        """Return the option `encrypted` of each Celery task, by the task's name."""
         if app.celery is None:
             return {}
         from receiver.celery.messages.encrypted import option_of
@@ -77,7 +84,7 @@ class CeleryExtension(Extension["App"]):
         return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
     def only_sends_task(self, callback: object) -> bool:
-        """Recognise the callback of `delay_on_commit`."""
+        """Whether a callback of Django's `on_commit` is that of `delay_on_commit`, for a transactional task."""
         if "celery" not in sys.modules:
             return False
         from receiver.celery.sending.transactional import is_transactional_send
@@ -85,7 +92,7 @@ class CeleryExtension(Extension["App"]):
         return is_transactional_send(callback)
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
-        """Follow the settings of Celery's worker."""
+        """Return the object that applies the settings of Celery's worker. Raises InvalidConfiguration."""
         if app.celery is None:
             if options.beat:
                 from orbit.sdk.errors import InvalidConfiguration

@@ -1,4 +1,10 @@
-"""How a task's exception is stored: in Orbit, in a result backend, and in an announcement."""
+"""Convert the exception of a Celery task into the forms in which it is stored, each with a bounded size.
+
+- `failure_details` is for Orbit, the task queue, whose dashboard shows failures and groups them by their cause.
+- `serialize_exception` is for a result backend.
+- `failure_outcome` is for an announcement: the internal task that later runs Celery's hooks and errbacks for a failure
+  which Celery's tracer has not seen. `restore_exception` reads it back.
+"""
 
 from __future__ import annotations
 
@@ -14,24 +20,25 @@ from kombu.utils import json
 from orbit.runtime.exceptions import class_name, line_among, members, portable, traceback_of
 
 REQUEUE_PAUSE_S: Final = 1.0
-"""Without a pause, a task that is always rejected would fill the database."""
+"""The delay for a message that is rejected with `requeue`. Without it, a task that is always rejected would fill the
+database."""
 
 _MAX_TEXT_LENGTH: Final = 4000
 _MAX_MESSAGE_LENGTH: Final = 1000
 _MAX_ARGUMENTS: Final = 20
 
 _task_functions: Final[set[CodeType]] = set()
-"""The functions of tasks, and the methods that a task's class defines itself."""
+"""The code of the tasks' functions, and of the methods that a task's class defines itself."""
 _run_methods: Final[set[CodeType]] = set()
 """The method `run` of each task, which can be inherited."""
 
 
 class Discarded(Exception):
-    """A person has discarded the result for which an `exactly_once` body would have run."""
+    """An operator has discarded the result for which an `exactly_once` body would have run."""
 
 
 def failure_details(error: BaseException) -> dict[str, str]:
-    """Return what Orbit stores of any task's exception, for its page and its count of causes."""
+    """Return what Orbit stores of an exception, to show it and to count the failures that have the same cause."""
     described = traceback.TracebackException.from_exception(error)
     lines = "".join(line[:_MAX_MESSAGE_LENGTH].rstrip("\n") + "\n" for line in described.format())
     return {
@@ -43,7 +50,7 @@ def failure_details(error: BaseException) -> dict[str, str]:
 
 
 def register_task_code(task: Any) -> None:
-    """Remember where a task's own code begins, so that no cause names a base class or decorator that calls it."""
+    """Remember where a task's own code begins, so that no failure is blamed on a base class or a decorator."""
     if task.name.startswith("celery."):  # such a task only calls others
         return
     for name, value in vars(task.__class__).items():
@@ -58,7 +65,7 @@ def _code_of(function: Any) -> list[CodeType]:
 
 
 def _failing_line(error: BaseException) -> str:
-    """Like `line_of`, but without the callers of the task's own code."""
+    """Return the `file:line` that an exception is blamed on, ignoring the frames above the task's own code."""
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
     starts = (index for known in (_task_functions, _run_methods) for index, code in enumerate(codes) if code in known)
@@ -66,7 +73,7 @@ def _failing_line(error: BaseException) -> str:
 
 
 def _as_utf8(text: str) -> str:
-    """A file's name can have half of a surrogate pair."""
+    """Escape what UTF-8 cannot encode. A file's name can have half of a surrogate pair."""
     return text.encode(errors="backslashreplace").decode()
 
 
@@ -100,7 +107,7 @@ def truncate_traceback(text: str | None) -> str | None:
 
 
 def failure_outcome(error: Exception) -> dict[str, object]:
-    """Return the `end` that announces a failure. It has the exception in the form of Celery's result backends."""
+    """Return the field `end` of an announcement for a task that has raised this exception."""
     exception = serialize_exception(error)
     traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
     # As text within the text, because a task's payload may not have every string that an exception can have.
@@ -110,7 +117,7 @@ def failure_outcome(error: Exception) -> dict[str, object]:
 
 
 def restore_exception(end: Mapping[str, str], task: Any) -> Exception:
-    """Return the exception that `failure_outcome` has described."""
+    """Return the exception that `failure_outcome` has stored."""
     described = json.loads(end["error"])
     error: Exception = task.backend.exception_to_python(described["exception"])
     if described["traceback"]:

@@ -1,4 +1,9 @@
-"""A transport of kombu for sending tasks and remote commands. All else fails at once, because nobody would answer."""
+"""The kombu transport through which Celery sends: `broker_transport = "receiver.celery:Transport"`.
+
+It writes each task into the outbox, a table in the application's database, and carries remote control commands and
+their replies. It is no general broker. Whatever else kombu offers, such as consuming or purging a queue, raises
+NotOffered at once, because the caller would otherwise wait for an answer that never comes.
+"""
 
 from __future__ import annotations
 
@@ -82,13 +87,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             separate.warn_about_duplicate_entry()
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
-        """Keep a text as it is, so that a person can read the payload."""
+        """Keep a text as it is, without base64, so that an operator can read the payload."""
         if isinstance(body, str):
             return body, "utf-8"  # kombu 5.3 has no codec of this name
         return super().encode_body(body, "base64")
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Any:
-        """Accept any queue. A passive declaration is only made for its count, so it counts at once."""
+        """Accept any queue. Its messages are counted when the caller asks, or at once for a passive declaration.
+
+        A passive declaration is only ever made to get that count.
+        """
         if queue and queue.endswith(_MAILBOX_SUFFIX) and ".reply." not in queue:  # `celery worker` declares its mailbox
             raise NotOffered(as_typed(_CANNOT_CONSUME))
         queue = queue or f"amq.gen-{uuid4()}"
@@ -129,7 +137,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
     @property
     def client(self) -> NoReturn:
-        """Applications take Redis's client for the length of a queue."""
+        """Raise NotOffered. Applications use this attribute to ask Redis for the length of a queue."""
         raise NotOffered(as_typed(_NO_REDIS_CLIENT))
 
 
@@ -146,4 +154,4 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     implements = Features(virtual.Transport.implements)
     default_connection_params: Final[dict[str, object]] = {}  # or kombu would warn of a missing host
     polling_interval = 0.05
-    """The seconds between two looks for replies."""
+    """The seconds between two polls for the replies to a remote command."""

@@ -1,13 +1,15 @@
-"""What follows from a result, and commits with it: the end of a Celery task, and the tasks that have waited for it.
+"""Workflows: write what follows from a task's result in the transaction that stores that result.
 
-A *join* belongs to a blocked row of the outbox, and counts the *members* that this row waits for. The option `after`
-and Celery's chords both make one.
+What follows is the *outcome* of a Celery task (its states and next steps), and the release of tasks that wait for it.
 
-end         no I/O: what follows from a task's end, as it travels in the task's result
-conclusion  writes that, and counts members, in the transaction that stores the results
-decision    no I/O: the counts of a join, and when it releases its task
-joins       the transaction that counts members
-checks      makes the join of a new row with `after`, and finds the members that have ended unseen
-reading     for people: each task that waits, with its progress and what holds it
-repairs     a person's decisions: start a task now, give it or its result up, or dismiss a lost chord
+A task that waits for others is a `blocked` row of the outbox. Its *join* is a row that counts those other tasks, its
+*members*, and releases the task when they have finished. The option `after` and Celery's chords both make a join.
+
+outcome      no I/O: the format in which an outcome travels in a task's result
+commit_hook  writes outcomes and counts members, just before the results commit
+decision     no I/O: the counts of a join, and when it releases its task
+joins        records the members' states, and releases tasks
+checks       creates the join for a new row with `after`, and polls for the members that were not counted
+reading      for the dashboard and commands: each task that waits, with its progress and what holds it
+repairs      an operator's actions: start a task now, discard it or its result, or dismiss a lost chord
 """

@@ -1,11 +1,15 @@
-"""Look at the blocked rows that have `after`: make the join of a new one, and count the members that have ended unseen.
+"""Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
-A member is counted by the transaction that stores its result. But that cannot see a join that is made later or at the
-same moment, and a receiver of 0.6.0 counts nothing. Nor does any result say that the outbox has refused a member. So
-the views and the outbox are also read: when the join is made, and again whenever its age has doubled. No lock could
-replace that, and none is taken on the members' rows.
+Such a task is a `blocked` row of the outbox. Its *join* counts the tasks that it waits for, its *members*. The receiver
+calls `JoinChecker.check_due` regularly, which creates the join for a new row, and counts the members that were missed.
 
-Two things cannot wait for that time, so each round looks for them: a row that was cancelled, and one that could not be
+A member is normally counted by the transaction that stores its result. But that cannot see a join that is created later
+or at the same moment, and a receiver of 0.6.0 counts nothing. Nor does any result say that the outbox has refused a
+member. So the outbox and the *views* (the table `receiver_task_views`, with each task's last stored state) are also
+read: when the join is created, and again whenever its age has doubled. No lock could replace that, and none is taken on
+the members' rows.
+
+Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
 """
 
@@ -38,15 +42,16 @@ if TYPE_CHECKING:
 
 CALL_S: Final = 10.0
 _MAX_MEMBERS_PER_BATCH: Final = 1000
-"""About so many members are looked at in one transaction, unless one row has more."""
+"""About so many members are checked in one transaction, unless one row has more."""
 _TYPICAL_KEY_BYTES: Final = 35
-"""What a usual key adds to a new row."""
+"""A new row only tells the length of its list of keys, `new_bytes`. With this, its members are estimated."""
 
 
 class JoinChecker:
-    """Checks the rows of a queue, by the views that have the receiver's `names`. Any number can share a table.
+    """Checks the blocked rows of one queue. Any number of processes can do so at once.
 
-    `compare` is called after a release, for a task that was set aside; see `joins.count`.
+    `names` returns the receiver's consumer names, whose views are read. `compare` is called after a release, to ask
+    Orbit about a task that was set aside as a possible duplicate; see `joins.count_members`.
     """
 
     def __init__(
@@ -81,7 +86,7 @@ class JoinChecker:
         await self._check_all([blocked.DueRow(key, queue_id, new_bytes=1)])
 
     async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
-        """Raise the first error, but only after all other rows have had their turn."""
+        """Check rows in batches, and those of a failed batch one by one. Raise the first error after all were tried."""
         sizes = {join.id: join.size for join in await lookups.fetch_by_ids(self._rows, [row.join_id for row in rows])}
         batches = deque(_split_into_batches(rows, sizes))
         has_released, failure = False, None
@@ -98,7 +103,7 @@ class JoinChecker:
             raise failure
 
     async def _check_batch(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
-        """Check one of `_split_into_batches`, and return whether a task was released."""
+        """Check one batch of `_split_into_batches`, and return whether a task was released."""
         queue_id, by_id = rows[0].queue_id, {row.join_id: row for row in rows}
         if rows[0].new_bytes:
             for join in await changes.lock_or_create(tx, by_id, queue_id):
@@ -128,6 +133,7 @@ class JoinChecker:
 
 
 async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
+    """Return some rows whose check is due, and postpone their next check, so that no other process takes them."""
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
@@ -155,7 +161,7 @@ def _split_into_batches(
 
 
 async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
-    """Move a row's keys into its locked join, unless another process has done so, or has locked the row."""
+    """Move the keys in a row's `after` into its locked join, unless another process has done so or has the row."""
     row_id = {"key": row.key, "queue_id": row.queue_id}
     locked_rows = await tx.fetch(blocked.TRY_LOCK_KEYS, row_id)
     try:
@@ -183,9 +189,10 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
 
 
 def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUpdate]]:
-    """Return the reports of the members whose rows in the outbox and the views say more than their joins know. No I/O.
+    """Return the members of which the outbox or a view knows more than their join, by join and member. No I/O.
 
-    A view only gives a member its first end, or its success. The join may know of a person's retry that has failed.
+    A view only gives a member its first outcome, or its success. The join may already know of an operator's retry that
+    has failed.
     """
     found: dict[tuple[str, str, str], set[str]] = defaultdict(set)
     for join_id, member, known, *about in rows:

@@ -1,6 +1,11 @@
-"""The last step of the transaction that stores an App's results: write their outcomes, and count them in their joins.
+"""The last step of the transaction that stores a batch of results: write their outcomes, and release waiting tasks.
 
-It runs once for the whole group, after all functions have returned, so it holds its locks only until the COMMIT.
+An *outcome* is what a Celery task's result carries to be written with it: states for the result backend, next steps and
+reports to chords; see `outcome`. A result can also be that of a *member* of a *join*, which is the row that counts the
+tasks for which a chord or a task with `after` waits; see `joins`.
+
+The store calls `FlowCommitHook` for each batch, which registers one `_PendingWrites.write` before the COMMIT. That runs
+after all result functions have returned, so it holds its locks only briefly.
 """
 
 from __future__ import annotations
@@ -37,7 +42,10 @@ _pending_writes: Final[WeakKeyDictionary[Transaction, _PendingWrites]] = WeakKey
 
 
 class FlowCommitHook:
-    """Concludes the transactions of one store. Only an event for which `can_be_awaited` is looked up by its key."""
+    """Called by one store for each batch of events, which are the results that it stores.
+
+    `can_be_awaited` says whether `after` can name an event's task. For other events, no join is looked up by key.
+    """
 
     def __init__(self, can_be_awaited: Callable[[Event], bool]) -> None:
         self._can_be_awaited = can_be_awaited
@@ -45,7 +53,7 @@ class FlowCommitHook:
         self._next_table_check_at = 0.0
 
     async def __call__(self, transaction: Transaction, events: Sequence[Event], *, replayed: bool) -> None:
-        """Have these events concluded before the COMMIT. They are of one queue. Safe to cancel."""
+        """Have what follows from these events written before the COMMIT. They are of one queue. Safe to cancel."""
         for event in filter(has_outcome, events):
             add_outcome(transaction, event, parse_result(event).end)
         awaitable_events = [event for event in events if event.key and self._can_be_awaited(event)]
@@ -55,7 +63,10 @@ class FlowCommitHook:
             _pending_writes[transaction].replayed = replayed
 
     async def _is_migrated(self, transaction: Transaction) -> bool:
-        """An App works without the tables, and a statement that fails for want of them would end the transaction."""
+        """Whether the tables for joins exist.
+
+        An App works without them, and a statement that fails for lack of them would end the transaction.
+        """
         if not self._has_tables and time.monotonic() >= self._next_table_check_at:
             ((self._has_tables,),) = await transaction.fetch(lookups.TABLES_EXIST)
             self._next_table_check_at = time.monotonic() + _TABLE_CHECK_INTERVAL_S
@@ -63,7 +74,7 @@ class FlowCommitHook:
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:
-    """Have an end written before the COMMIT. A call that is repeated replaces the end of its first try."""
+    """Have an outcome written before the COMMIT. A later call for the same event replaces it."""
     _pending_writes_of(transaction).outcomes[event.event_id] = event, outcome
 
 
@@ -77,7 +88,7 @@ def _pending_writes_of(transaction: Transaction) -> _PendingWrites:
 
 
 class _PendingWrites:
-    """What one transaction must still write."""
+    """What one transaction must still write: `outcomes` by event id, and the events that `after` may wait for."""
 
     def __init__(self, transaction: Transaction) -> None:
         self._tx = transaction
@@ -86,7 +97,7 @@ class _PendingWrites:
         self.replayed = False
 
     async def write(self) -> None:
-        """Raises the errors of `Transaction.execute`. Safe to cancel."""
+        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel."""
         outcomes = list(self.outcomes.values())
         queue_id = (outcomes[0][0] if outcomes else self.awaitable_events[0]).queue_id
         after_updates, follow_statements = await self._find_awaited_results(queue_id)
@@ -121,7 +132,11 @@ class _PendingWrites:
     async def _chords_to_lock(
         self, outcomes: Sequence[tuple[Event, TaskOutcome]], reported: Set[str], closed: Set[str]
     ) -> set[str]:
-        """A secondhand report can come long after its chord was removed, so it is no sign that one is missing."""
+        """Return the ids of the chords' joins to lock. Those that do not exist will be created.
+
+        A `secondhand` report is not from the member's own run, and can come long after its chord was pruned. So it is
+        no sign that a join is missing, and only counts for one that exists.
+        """
         needed = {
             chord_join_id(member.chord)
             for _, outcome in outcomes
@@ -136,7 +151,11 @@ class _PendingWrites:
     async def _find_awaited_results(
         self, queue_id: str
     ) -> tuple[dict[str, dict[str, joins.MemberUpdate]], list[BoundStatement]]:
-        """Return the reports for the joins that wait for these events, and what lets their keys' rows name them."""
+        """Find the joins with `after` that wait for these events.
+
+        Return the updates by join and member, and the statements that point outbox rows at the events' tasks. A row
+        needs that if an operator's retry or resubmission has taken over its key.
+        """
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
             for key in filter(None, (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL))):
@@ -159,12 +178,16 @@ class _PendingWrites:
 
 
 def _follow_statement(key: str, event: Event) -> BoundStatement:
+    """Return the statement that makes the outbox row with this key refer to the event's task."""
     task = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.POINT_TO_TASK, {**task, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
 
 def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
-    """Yield the statements for the rows of the result backend, with the rows in the order of their keys."""
+    """Yield the statements for the rows of the result backend, with the rows in the order of their keys.
+
+    The state of a chord's member is also copied for that chord, which needs it for another time than `result_expires`.
+    """
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, outcome in outcomes:
         common_columns = {
@@ -187,7 +210,7 @@ def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator
 
 
 def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
-    """Yield the statements for the chords that begin and the tasks that follow, with the rows in that order too."""
+    """Yield the statements for new chords and for the tasks that follow, with the rows in the order of their keys."""
     begun, steps = [], []
     for event, outcome in outcomes:
         steps += [_row_of(step, event) for step in outcome.steps]
@@ -212,6 +235,7 @@ def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
 
 
 def _chord_member_updates(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> dict[str, dict[str, joins.MemberUpdate]]:
+    """Return what the outcomes report to chords, by join and member. A member's success wins over its failure."""
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for member in (member for _, outcome in outcomes for member in outcome.members):
         chord_updates = updates[chord_join_id(member.chord)]

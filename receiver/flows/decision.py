@@ -1,13 +1,17 @@
-"""The counts of a join, and when it releases its task. No I/O.
+"""Decide from its counts whether a join releases its task. No I/O.
+
+A *join* counts the tasks, its *members*, for which a blocked task waits: the keys in the option `after` or
+`after_any_end`, or the header of a Celery chord. `joins` applies these rules whenever members finish:
 
 | the members                                 | `after`  | `after_any_end` | a chord                           |
 | ------------------------------------------- | -------- | --------------- | --------------------------------- |
 | have all succeeded                          | released | released        | released                          |
 | have all ended, and one has not succeeded   | held     | released        | failed, which Celery is told once |
 | one has not succeeded, and others still run | held     | waiting         | held                              |
-| one is missing                              | held     | held            |                                   |
+| one is missing from the outbox              | held     | held            |                                   |
 
-A join that is held or has failed still counts, so a person's repair releases it.
+*Held* means that the task cannot start until an operator acts. A join that is held or has failed goes on counting, so a
+successful retry of the member releases it.
 """
 
 from __future__ import annotations

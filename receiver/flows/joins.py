@@ -1,10 +1,14 @@
-"""Count the members of joins, and release the tasks of those that are complete, in the caller's transaction.
+"""Record which tasks have finished, and release the tasks that have waited for them, in the caller's transaction.
 
-Whoever counts holds the join's row until the COMMIT, so of members that end together, exactly one is the last. The row
-is locked once for a whole group of results, after their functions have run.
+A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
+counts the tasks it waits for, its *members*. To *release* the task is to unblock its row, so that the relay submits it
+to Orbit. `decision` has the rules, and `commit_hook` and `checks` are the callers.
 
-An application locks a blocked row when it submits the same key again, and a revocation when it cancels. It may then
-want a row that a result function has written. So a release never waits for those two locks.
+The caller holds the lock on the join until the COMMIT, so of members that finish together, exactly one is the last. A
+join is locked once for a whole batch of results, after their result functions have run.
+
+An application locks a blocked row when it submits the same key again, and a revocation's row when it cancels. It may
+then want a row that a result function has written. To avoid that deadlock, a release never waits for those two locks.
 """
 
 from __future__ import annotations
@@ -35,23 +39,23 @@ MAX_MEMBERS_PER_STATEMENT: Final = 1000
 
 
 class MemberUpdate(NamedTuple):
-    """A member's state, and its place in a chord."""
+    """A member's new state, and its position in the header of a chord."""
 
     state: str
     position: int | None = None
 
 
 MemberUpdates: TypeAlias = Mapping[str, Mapping[str, MemberUpdate]]
-"""Reports by the id of the join, and then by that of the member."""
+"""Updates by the id of the join, and then by that of the member."""
 
 
 async def count_members(
     tx: Transaction, locked: Iterable[Join], updates: MemberUpdates, *, may_be_replay: bool
 ) -> list[Join]:
-    """Record the reports about members, decide each locked join, and return those that have released their tasks.
+    """Apply the updates to the locked joins, and return those that have released their tasks.
 
-    If the members' results `may_be_replay`, a task that a replay has derived is set aside, because it may have run
-    under another key; see `receiver.records.outbox.replayed`.
+    `may_be_replay` says that the members' results may be processed for a second time. A task that such a replay has
+    sent is then set aside, because it may have run under another key; see `receiver.records.outbox.replayed`.
     """
     released = []
     for original in locked:
@@ -73,7 +77,7 @@ async def count_members(
 
 
 async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, MemberUpdate]) -> Join:
-    """Write the members that have news, and return the join with its new counts."""
+    """Write the members whose states change, and return the join with its new counts."""
     rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(updates), "run": join.run})
     known = {member: (state, is_added) for member, state, is_added in rows}
     changed = []
@@ -91,7 +95,10 @@ async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, Mem
 
 
 async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
-    """Return the state of an added member that keeps a chord from its callback. Only the last members ask for it."""
+    """Return the state of a member from `add_to_chord` that is pending or has failed, if there is one.
+
+    Such members are not in the join's counts. They are only queried once all the others have finished.
+    """
     if join.is_chord and join.have_all_members_ended:
         for state in (PENDING, FAILED):
             if await tx.fetch(lookups.ANY_ADDED, {"id": join.id, "run": join.run, "state": state}):
@@ -100,9 +107,10 @@ async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
 
 
 async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
-    """Let the relay submit the task of a locked join, unless a person has released or discarded it.
+    """Unblock the task of a locked join, unless an operator has already started or discarded it.
 
-    Return False if another transaction has locked the task's row. Nobody checks a chord later, so that waits instead.
+    Return False if another transaction has locked the task's row, so that a later check must try again. Chords are
+    never checked, so for them this waits for the lock instead.
     """
     row = {"key": join.key, "queue_id": join.queue_id}
     if not (locked_rows := await tx.fetch(blocked.LOCK_TASK if join.is_chord else blocked.TRY_LOCK_TASK, row)):
@@ -120,9 +128,11 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
 
 
 async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> None:
-    """A cancellation only holds for older rows, so the join keeps the row's first time; see `receiver.outbox.revoked`.
+    """Keep the cancellations of a task valid, although its release has made its row look new.
 
-    Those that are committed are also renewed, for workers of 0.6.0, and so that they last as long as the task.
+    A cancellation only applies to rows that are older than it, so the join keeps the row's original time; see
+    `receiver.outbox.revoked`. Committed cancellations are also renewed, for workers of 0.6.0, and so that they last as
+    long as the task.
     """
     await tx.execute(changes.NOTE_RELEASE, {"id": join.id, "since": since})
     for (queue_id,) in await tx.fetch(revocations.TRY_LOCK_OF_TASK, {"key": join.key, "since": since}):
@@ -130,7 +140,10 @@ async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> N
 
 
 async def send_failure(tx: Transaction, join: Join) -> None:
-    """Send a chord's task under another key, which tells it to fail or revoke the callback. The row stays blocked."""
+    """Send a copy of a chord's blocked task under another key, which tells it to fail or revoke the chord's body.
+
+    The original row stays blocked, so that a retry of the failed member can still release it.
+    """
     row = {"key": join.key, "queue_id": join.queue_id}
     for request, _, _ in await tx.fetch(blocked.LOCK_TASK, row):
         copy, head_start = failure_key(join.key or ""), _head_start_s(request, join)
@@ -138,6 +151,7 @@ async def send_failure(tx: Transaction, join: Join) -> None:
 
 
 def _head_start_s(request: bytes, join: Join) -> int:
+    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows."""
     try:
         return head_start_s(decode_request(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
     except (InvalidJSON, msgspec.MsgspecError):

@@ -1,11 +1,13 @@
-"""What follows from a task's end, as data in the task's result. No I/O, and no Celery.
+"""The format in which the *outcome* of a Celery task travels inside its result. No I/O, and no import of Celery.
 
-The worker collects it, and the transaction that stores the result writes it; see `conclusion`. Until then, none of it
-has happened. It has all its keys, so a replay writes the same tasks, whatever code it runs.
+The outcome is all that Celery would write when the task finishes: states for the result backend, the next tasks of its
+canvas, and reports to chords. The worker only collects it, and puts it into the field `end` of the result. The
+transaction that stores the result writes it; see `commit_hook`. Until then, none of it has happened. Its tasks already
+have their idempotency keys, so a replay writes the same tasks, whatever code it runs.
 
-The result has the mark of `receiver.app.exactly_once`, because every release that knows Celery refuses a marked result
-that it has no function for. So a receiver that cannot write an end never acknowledges it. For the same reason, unknown
-members are refused. Stored results have this form, so it may only grow.
+Such a result begins with the marker field of `receiver.app.exactly_once`, because every release that knows Celery
+refuses a marked result that it has no function for. So a receiver that cannot write an outcome never acknowledges it.
+For the same reason, unknown fields are refused. Stored results have this format, so it may only get further fields.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 VERSIONS: Final = "celery-end"
-"""What follows the task's id in the mark."""
+"""The name of this format. It follows the task's id in the value of the marker field."""
 _MARK: Final = "$exactly_once"
 
 Id = Annotated[str, Meta(pattern=r"\A[ -~]{1,128}\Z")]
@@ -40,7 +42,7 @@ class _StrictStruct(Struct, omit_defaults=True, forbid_unknown_fields=True):
 class BackendState(_StrictStruct):
     """A row of the result backend. It is visible for `expires_s`; with 0, only its chord reads it.
 
-    A state is `secondhand` unless a run of that task has come to it. Such a state never replaces a success.
+    A state is `secondhand` unless it comes from that task's own run. Such a state never replaces a success.
     """
 
     id: Id
@@ -51,7 +53,7 @@ class BackendState(_StrictStruct):
 
 
 class MemberReport(_StrictStruct):
-    """The end of a chord's member. `chord` is the id of its group."""
+    """Says that a task of a chord's header has finished. `chord` is the id of the header's group."""
 
     chord: Id
     id: Id
@@ -61,7 +63,10 @@ class MemberReport(_StrictStruct):
 
 
 class OutboxStep(_StrictStruct):
-    """A row of the outbox. One with a `reason` is set aside; see `receiver.records.outbox.replayed`."""
+    """A task to send, as a row of the outbox.
+
+    One with a `reason` is set aside as a possible duplicate; see `receiver.records.outbox.replayed`.
+    """
 
     key: Id
     handler: Id
@@ -73,7 +78,7 @@ class OutboxStep(_StrictStruct):
 
 
 class NewChord(_StrictStruct):
-    """A chord that begins. Its `step` is blocked until its members have ended."""
+    """A chord that the task has sent. Its `step` stays blocked until the `size` tasks of its header have finished."""
 
     id: Id
     step: OutboxStep
@@ -81,9 +86,11 @@ class NewChord(_StrictStruct):
 
 
 class TaskOutcome(_StrictStruct):
-    """All that follows. `closed` names the chords whose callbacks it sends, which then need their values no more.
+    """All that is written with one result.
 
-    The time orders the states of one id. It is that of the result, unless the end is about an earlier one.
+    `closed` names the chords whose bodies are among the steps, and which so no longer need their headers' values. The
+    time `at` orders the states of one task id. It defaults to that of the result, and is set if the outcome is about an
+    earlier one.
     """
 
     states: list[BackendState] = field(default_factory=list)
@@ -95,10 +102,10 @@ class TaskOutcome(_StrictStruct):
 
 
 class ResultWithOutcome(Struct):
-    """A result with an end. `value` is what the result would be without it.
+    """A decoded result. `value` is what the result would be without the outcome in `end`.
 
-    A task is `continued` if it has neither succeeded nor failed, although Orbit calls it a success. An encrypted task
-    has the ciphertext of its value, or of the details of its failure, in `encrypted`.
+    A task is `continued` if it has neither succeeded nor failed, as after a retry, although Orbit calls it a success.
+    An encrypted task has the ciphertext of its value, or of the details of its failure, in `encrypted`.
     """
 
     end: TaskOutcome
@@ -111,7 +118,7 @@ _decode: Final = msgspec.json.Decoder(ResultWithOutcome).decode
 
 
 def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
-    """Return the step for the values of `by_payload`."""
+    """Return the step for the values of a row that is ready to be inserted into the outbox."""
     return OutboxStep(
         key=str(row["operation_key"]),
         handler=row["handler"],
@@ -124,12 +131,12 @@ def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
 
 
 def build_result(outcome: TaskOutcome, task_id: str, **fields: object) -> dict[str, object]:
-    """Return the worker's result. A failure's details stay its members, because Orbit's pages read them."""
+    """Return the worker's result. A failure's details stay at its top level, where Orbit's dashboard reads them."""
     return {_MARK: f"{task_id} {VERSIONS}", "end": msgspec.to_builtins(outcome), **fields}
 
 
 def has_outcome(event: Event) -> bool:
-    """Whether a worker has put an end into the event's result."""
+    """Whether a worker has put an outcome into the event's result."""
     return event.result is not None and event.result.startswith(f'{{"{_MARK}":"{event.task_id} {VERSIONS}"')
 
 
@@ -139,7 +146,7 @@ def parse_result(event: Event) -> ResultWithOutcome:
 
 
 def has_only_states(result: str) -> bool:
-    """Whether a marked result has an end from which nothing follows but rows of the result backend."""
+    """Whether a marked result has an outcome that writes nothing but rows of the result backend."""
     try:
         outcome = _decode(result).end
     except msgspec.ValidationError:  # it hands a payload back

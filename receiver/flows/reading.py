@@ -1,6 +1,11 @@
-"""Flows for people: each task that waits for others, with its progress and what holds it. Only reads.
+"""Read the tasks that wait for other tasks, with their progress, for the dashboard and for commands such as `status`.
 
-A *flow* here is one join with its blocked row. Every statement has a bound that does not depend on the number of joins.
+A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
+counts the tasks it waits for, its *members*. A *flow* is one join together with its blocked row. A flow is *held* if a
+member has failed or is missing, so that an operator must act. A chord is *lost* if members have finished, but the chord
+itself was never written.
+
+Nothing here writes. Every statement has a bound that does not depend on the number of joins.
 """
 
 from __future__ import annotations
@@ -43,7 +48,7 @@ if TYPE_CHECKING:
 
 _TASK_RAISED: Final = "TASK_RAISED"
 _NO_RUN: Final = 0
-"""Marks a join that is not stored."""
+"""The `run` of a placeholder for a join that is not stored."""
 
 
 class FlowMember(NamedTuple):
@@ -62,9 +67,9 @@ class FlowMember(NamedTuple):
 class Flow(NamedTuple):
     """A task that waits for others.
 
-    `name` is that of the task, or of a chord's callback, whose id in Celery is `callback_id`. `held_by` has the first
-    members that keep the task from starting until a person acts; a lost chord has any of its members there. `pending`
-    has the first ones that have not ended. A chord learns of most members only when they end.
+    `name` is that of the task, or of a chord's body, whose id in Celery is `callback_id`. `held_by` has the first
+    members that keep the task from starting until an operator acts; a lost chord has any of its members there.
+    `pending` has the first ones that have not finished. A chord learns of most members only when they finish.
     """
 
     join: Join
@@ -80,7 +85,7 @@ class Flow(NamedTuple):
 
     @property
     def state(self) -> str:
-        """The state in the user's words. A chord has failed with its first member, as Celery will be told."""
+        """The state as it is shown. A chord counts as failed once one member has failed, as Celery will be told."""
         if self.join.state == JoinState.UNKNOWN:
             return "lost"
         return (
@@ -89,18 +94,18 @@ class Flow(NamedTuple):
 
 
 def _flow_of(row: blocked.BlockedNames, join: Join | None) -> Flow:
-    """Without a join of its own, nothing is known of the row's members."""
+    """Return the flow of a blocked row. If it has no open join, it gets a placeholder without members."""
     if join is None or join.state not in OPEN_JOIN_STATES:
         join = Join(row.join_id, row.key, row.queue_id, False, _NO_RUN, None, 0, 0, 0, JoinState.WAITING)
     return Flow(join, row.callback, row.callback_id) if join.is_chord else Flow(join, row.handler)
 
 
 class FlowOverview(NamedTuple):
-    """The flows that are not over. Each kind is counted up to MOST, and the newest are first.
+    """The flows that have not finished. Each kind is counted up to a limit, and the newest are first.
 
-    `held` are the tasks with `after` that need a person, `failed` the chords with a failed member, and `lost` those
-    whose members have ended without a chord. `unchecked_s` says for how long a worker should have looked at a blocked
-    row. Without `has_tables`, none can.
+    `held` are the tasks with `after` that need an operator, `failed` the chords with a failed member, and `lost` those
+    whose members have finished without a chord. `unchecked_s` says for how long the check of a blocked row is overdue;
+    see `checks`. `has_tables` is False if the tables for joins are missing, so that no row can be checked.
     """
 
     waiting: int = 0
@@ -112,7 +117,7 @@ class FlowOverview(NamedTuple):
 
 
 class FlowReader:
-    """The flows, for the commands and pages of one queue's receiver. As `Outbox` does, it reports those of all queues.
+    """Reads flows for the commands and pages of one queue's receiver. It reports the flows of all queues.
 
     The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
     """
@@ -123,7 +128,7 @@ class FlowReader:
         self._queue_id = queue_id
 
     async def overview(self, *, described: int = MAX_NAMED) -> FlowOverview | None:
-        """Return the flows that are not over, or None if there are none. The first few of each kind are described."""
+        """Return the unfinished flows, or None if there are none. The first `described` of each kind get details."""
         groups = await self._fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
@@ -153,18 +158,18 @@ class FlowReader:
         return tuple(flow for flow in flows if flow.chord and flow.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
-        """Return the keys of the newest blocked rows that a member holds, also of chords."""
+        """Return the keys of the newest blocked rows whose flows are held or have failed."""
         return [flow.join.key for flow in await self._held_or_failed() if flow.join.key]
 
     async def _held_or_failed(self) -> list[Flow]:
-        """A task whose cancellation is pending needs nobody, because its next check ends it."""
+        """Return the flows that need an operator. One that is cancelled does not, because its next check ends it."""
         rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MAX_ROWS) + await lookups.fetch_newest(
             self._rows, JoinState.FAILED, MAX_ROWS
         )
         return [Flow(row.join) for row in rows if row.is_blocked and not row.is_cancelled]
 
     async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
-        """Add their names and holders to the first `count` flows. The others only have their joins."""
+        """Fill in the names and `held_by` of the first `count` flows. The others only have their joins."""
         first = [
             await self._with_holders(flow) for flow in await self._with_names([flow.join for flow in flows[:count]])
         ]
@@ -213,12 +218,14 @@ class FlowReader:
         return flow
 
     async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
+        """Return what names the blocked rows with these keys, by key and queue."""
         return {
             (row[0], row[1]): blocked.BlockedNames._make(row)
             for row in await self._fetch(blocked.NAMES, keys=list(keys))
         }
 
     async def _with_holders(self, flow: Flow) -> Flow:
+        """Return a flow with `held_by` filled in."""
         join = flow.join
         if join.state == JoinState.UNKNOWN:
             return flow._replace(held_by=await self._fetch_members(join, [SUCCEEDED, FAILED]))
@@ -233,7 +240,7 @@ class FlowReader:
         return flow._replace(held_by=holders)
 
     async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
-        """Add to a chord's members which of their steps has failed, and in which way."""
+        """Add to each failed member of a chord which task of it has failed, and if that was discarded or cancelled."""
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)

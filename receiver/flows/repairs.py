@@ -1,7 +1,11 @@
-"""A person's decisions about flows: start a task now, give it or its result up, or dismiss a chord that is lost.
+"""An operator's actions on tasks that wait for other tasks: start one now, discard it, or dismiss a lost chord.
 
-The functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is
-locked before its row.
+A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
+counts the tasks it waits for, its *members*. A chord is *lost* if members have finished, but the chord itself was never
+written. The commands and the dashboard call these functions.
+
+They raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is locked
+before its row in the outbox.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ _MAX_ROWS_TO_CHECK: Final = 1000
 
 
 async def start(lane: Lane | LanePool, join: Join) -> bool:
-    """Release a task with `after`, whatever its members say. Return False if it is not blocked any more."""
+    """Release a task with `after`, whatever the states of its members. Return False if it is not blocked any more."""
 
     async def work(tx: Transaction) -> bool:
         (locked,) = await changes.lock_or_create(tx, [join.id], join.queue_id)
@@ -50,7 +54,7 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
 
 
 async def discard(lane: Lane | LanePool, join: Join) -> bool:
-    """Give up a blocked task or a chord's callback. Return False if it is not blocked any more."""
+    """Discard a blocked task or a chord's body. Return False if it is not blocked any more."""
 
     async def discard_row(tx: Transaction) -> bool:
         answer = await tx.execute(transitions.DISCARD_BLOCKED, {"key": join.key, "queue_id": join.queue_id})
@@ -75,13 +79,16 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
 
 
 async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queue_id: str) -> None:
-    """Note a discarded result in the outbox, where checks find it. It has no view, so joins would wait for ever."""
+    """Note in a task's outbox row that its result was discarded, where `checks` finds that.
+
+    Such a result is never stored, so the joins that have the task as a member would otherwise wait for ever.
+    """
     values = {"key": key, "task_id": task_id, "queue_id": queue_id, "reason": RESULT_DISCARDED}
     await tx.execute(transitions.NOTE_RESULT_DISCARDED, values)
 
 
 async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
-    """Have the tasks that wait for a key checked now."""
+    """Make the next round of `checks` include the tasks that wait for a key."""
     if keys := [
         waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _MAX_ROWS_TO_CHECK})
     ]:
@@ -89,7 +96,7 @@ async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
 
 
 async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) -> None:
-    """Have a worker look at the tasks that wait for these keys, because no result tells them of a person's decision."""
+    """Have the tasks that wait for these keys checked, because no result tells them of an operator's action."""
 
     async def work(tx: Transaction) -> None:
         for key in keys:

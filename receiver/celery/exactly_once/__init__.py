@@ -1,8 +1,8 @@
-"""What only serves `exactly_once=True`, whose body runs in the transaction that stores its result.
+"""Celery tasks with `exactly_once=True`, whose body (their function) runs in the transaction that stores the result.
 
-body       hands the message back, and calls the body
-answers    what the body's exception means
-pending    notices changes that a body leaves in the application's session
-plain      the transaction of an eager call
-quiet      decides whether anybody would hear the announcement of a body's success
+body               passes the message from the worker to the receiver, and calls the body there
+exceptions         decides whether a body's exception means a retry, a failure or a bug
+unflushed          warns of changes that a body leaves in the application's own session
+eager_transaction  the transaction of an eager call
+success_listeners  finds out whether a hook or a signal needs to be told of a body's success
 """

@@ -1,4 +1,13 @@
-"""A worker hands the message back, and the receiver then calls the body in its transaction."""
+"""Run the body (the function) of a Celery task with `exactly_once=True`, in the transaction that stores its result.
+
+This takes up to three stages:
+
+1. The worker does not call the task. It *hands the message back* as the task's result (`hand_back`).
+2. The receiver stores that result exactly once, and calls the body in the same transaction (`run_body`). With our
+result backend, the task's state and its next steps commit there too.
+3. Hooks and signals must wait for that commit. So the transaction also sends an *announcement*, an internal task in
+which a worker runs them. It is left out if nothing needs it, which the stored result calls `quiet`.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +59,7 @@ _ASYNC_BODY_MESSAGE: Final = (
 
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
-    """Return the worker's result. `needs_value` says whether the backend or a step gets the body's value."""
+    """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
     commits_end = collecting.current_collector() is not None
     skips_announcement = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
     return exactly_once.hand_back(
@@ -61,7 +70,10 @@ def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_
 def run_body(
     celery: Any, task: Any, message: Message, tx: SyncTransaction, event: Event, *, has_our_backend: bool
 ) -> None:
-    """Call the body, and write what follows from it. Raises the `answer_to` its exception."""
+    """Call the body in the receiver's transaction `tx`, and write its outcome and its announcement there.
+
+    If the body fails, this raises what `translate_exception` makes of its exception.
+    """
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
     if (called_task := find_exactly_once_task(celery, message)) is None:
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
@@ -90,6 +102,7 @@ def run_body(
 
 
 def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
+    """Have the collected states and next steps written before the body's transaction commits."""
     from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks needs no lane
     from receiver.handler.transaction import call_of
 
@@ -101,14 +114,18 @@ def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: 
 
 
 class _BodyRun(TracedRun):
+    """A run of a message that stops Celery's tracer right after the body, before any hook is called."""
+
     def execute_body(
         self, called_task: Any, extra_kwargs: Mapping[str, object], attempt: int, *, is_quiet: bool
     ) -> dict[str, Any] | None:
-        """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
+        """Run only the body, between the signals `task_prerun` and `task_postrun`. Raises its translated exception.
 
-        The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
-        `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`. While an end is
-        collected, the state and the next steps become a part of it.
+        `called_task` is the task itself, or the one that a map calls. `attempt` counts the deliveries of the result,
+        and is 0 outside of one. If a collector is active, it gets the task's state and its next steps.
+
+        Return the field `end` for the announcement. Return None if there is none to send, because the body has raised
+        Ignore, or because the caller has said with `is_quiet` that a success needs none.
         """
         from receiver.celery.exactly_once import unflushed  # a process that only defines tasks needs no SQLAlchemy
 
@@ -158,16 +175,17 @@ class _BodyRun(TracedRun):
         return self._success_outcome(value)
 
     def collecting_body(self, key: str, collector: OutcomeCollector) -> AbstractContextManager[object]:
-        """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
+        """Return a context that collects the outcome of `execute_body`. `key` is the task's idempotency key."""
         stack = ExitStack()
         stack.enter_context(collecting.collect_into(collector))
         stack.enter_context(self._tracking_steps(key, collector.task_id))
         return stack
 
     def _send_steps_and_store(self, value: object) -> None:
-        """Do what the tracer does with a value before it calls the hooks, which must wait for the COMMIT.
+        """Send the callbacks and the chain's next task, and store the success, as the tracer does before the hooks.
 
-        The tracer cannot be stopped between the two without sending `task_postrun` with a success.
+        The hooks must wait for the COMMIT, and the tracer cannot be stopped just before them without sending
+        `task_postrun` with a success. So this repeats that part of it.
         """
         task, request = self._task, self._task.request
         priority = request.delivery_info.get("priority") if task.app.conf.task_inherit_parent_priority else None
@@ -185,7 +203,7 @@ class _BodyRun(TracedRun):
         task.backend.mark_as_done(request.id, value, request, self._stores_result)
 
     def _success_outcome(self, value: object) -> dict[str, Any]:
-        """Return the `end` that announces a success. Raises EncodeError."""
+        """Return the field `end` for the announcement of a success. Raises EncodeError."""
         app, context = self._task.app, self._request_dict
         next_steps = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
         serializers = [*(values.serializer_of(app, step) for step in next_steps), self._task.serializer]
@@ -201,11 +219,14 @@ def _refuse_coroutines(returned: Any) -> None:
 
 
 def _run_map(map_task: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
-    """Do the work of one of `MAPS`, whose own code could not pass `tx`. The keywords are those of its message."""
+    """Do the work of `celery.map` or `celery.starmap`, whose own code could not pass `tx`.
+
+    `task` and `it` are Celery's names for the keyword arguments in such a message, and `it` has the items.
+    """
     if map_task.name == "celery.map":
         return [function(item) for item in it]
     return [function(*item) for item in it]
 
 
 class _BodyFinished(BaseException):
-    """Leaves the tracer with a body's value and exception, before it can tell anybody."""
+    """Carries a body's value and exception out of the tracer, before that stores a state or calls a hook."""

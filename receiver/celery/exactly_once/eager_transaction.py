@@ -1,4 +1,9 @@
-"""The `tx` of an eager call: an ordinary transaction in the caller's thread, without an inbox or a guard."""
+"""The argument `tx` for a Celery task with `exactly_once=True` that is called eagerly, as with `task.apply()` in tests.
+
+In a worker, such a task gets the transaction in which the receiver stores its result. An eager call has no result to
+store. It gets an ordinary transaction in the caller's thread, which neither detects duplicates nor guards against
+writes through other connections.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ _OPEN_TRANSACTION: Final[ContextVar[EagerTransaction | None]] = ContextVar("rece
 
 
 class EagerTransaction:
-    """Has the members of `SyncTransaction`."""
+    """Has the same attributes and methods as `SyncTransaction`, which the task gets in a worker."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -53,7 +58,10 @@ class _SavepointSession(Session):
 
 @contextmanager
 def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
-    """Commit unless the block raises. Yield None in tests that have no MySQL."""
+    """Yield a transaction, and commit it unless the block raises. Yield None in tests that have no MySQL.
+
+    Inside another eager call or a result function, this is a savepoint in the transaction that is already open.
+    """
     call = CURRENT_CALL.get()
     if outer := _OPEN_TRANSACTION.get() or (call.sync_transaction if call else None):
         with outer.session.begin_nested():  # another connection would wait for the caller's locks
@@ -92,7 +100,7 @@ def _engine_of_django(stack: ExitStack) -> Engine | None:
 
 
 class _BorrowedConnection:
-    """A driver's connection whose transaction is Django's to end."""
+    """Django's driver connection, as SQLAlchemy gets it. Only Django may commit it, roll it back or close it."""
 
     def __init__(self, connection: object) -> None:
         self._connection = connection

@@ -1,4 +1,12 @@
-"""What the exception of a body means by Celery's rules."""
+"""Translate the exception of a Celery task with `exactly_once=True` into what the receiver should do next.
+
+The body of such a task runs in the receiver's transaction, when the task's result is delivered, and an exception rolls
+it back. Celery's rules then decide between three cases:
+
+- `self.retry()`, and `Reject` with `requeue`, become `Retrying`: the same result is delivered again later.
+- An exception that the task declares as final, or that has used up its retries, becomes `GivingUp`: the task fails.
+- Any other exception counts as a bug, and stays as it is. The result waits until a fix is deployed.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +29,10 @@ _CHANGED_ARGUMENTS_MESSAGE: Final = (
 
 
 def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exception:
-    """Return what the receiver gets for a body's exception. Call it while the task has its request.
+    """Return the exception to raise to the receiver. Call this while the task still has its request.
 
-    An exception for which the task has no rule stays as it is, so that the result waits for a repair. So does every
-    exception unless the result is `delivered`, because only a delivery counts tries.
+    `delivered` is False if the body runs outside of a normal delivery, as in a replay. Only a delivery counts attempts,
+    so the result is then neither retried nor given up.
     """
     if isinstance(error, Reject) and error.requeue and delivered:
         return Retrying(error, REQUEUE_PAUSE_S)
@@ -54,7 +62,7 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 
 def _is_final(error: Exception, task: Any) -> bool:
-    """Whether the task has declared that this exception ends it."""
+    """Whether an exception fails the task for good: its retries are used up, it rejects, or it expects this class."""
     # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It also raises for
     # another task that the body has called as a function.
     from_retry = any(

@@ -1,8 +1,13 @@
-"""The success of an `exactly_once` body is *quiet* if nobody would hear its announcement, which is a whole task.
+"""Find out whether any hook or signal receiver listens for the success of a Celery task with `exactly_once=True`.
 
-The worker that hands the message back decides this, for two reasons. It has the listeners that an announcement would
-reach, also those that are only connected in a child process. And its result never changes, so a replay announces
-the same tasks as the first delivery, whatever code it has.
+Such a task runs in the receiver's transaction, so its hooks and signals run after the commit, in a second, internal
+task: the *announcement*. If nobody listens, that task is saved, and `log_after_commit` writes the line that Celery
+would have logged in it.
+
+The worker calls `has_listeners` and puts the answer into the task's result, instead of leaving it to the receiver, for
+two reasons. The worker has the listeners that an announcement would reach, also those that are only connected in a
+child process. And a result never changes, so a replay sends the same announcements as the first delivery, whatever code
+it has.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Notice the changes that a body leaves in the application's own session, for a hook to commit.
+"""Warn if a Celery task with `exactly_once=True` leaves unflushed changes in a session of the application's own.
 
-In Celery, `after_return` runs in the task's thread. Here it runs in a later task, and finds another session.
+Some applications commit their SQLAlchemy session in a hook such as `after_return`, which Celery calls in the task's
+thread. With `exactly_once`, hooks run in a later task and find another session, so those changes would be lost
+silently. `body` runs the task's function inside `watching`, and then asks for a report.
 """
 
 from __future__ import annotations
@@ -30,25 +32,29 @@ _TRACKER: Final[ContextVar[SessionTracker | None]] = ContextVar("receiver_celery
 
 
 class SessionTracker:
-    """The sessions that a body has `used`, and those whose changes were `unwritten` when it returned, and still are."""
+    """The sessions that a task has `used`, and those whose changes were `unwritten` when it returned, and still are."""
 
     def __init__(self) -> None:
         self.used: WeakSet[Session] = WeakSet()
         self.unwritten: set[Session] = set()
 
     def note_return(self) -> None:
-        """Look now, because a receiver of `task_postrun` can discard the changes when it gets no state."""
+        """Note which sessions have changes when the task's function returns.
+
+        Later is too late: `task_postrun` is sent without a state, for which a receiver may discard the changes.
+        """
         if self._sessions_with_changes():
             gc.collect()  # no hook could commit a session that the body has dropped, but that is a reference cycle
             self.unwritten = self._sessions_with_changes()
 
     def report_unwritten(self, task: Any, *, has_hooks: bool) -> None:
-        """Warn of the changes. If only a hook of the task could still commit them, they are also an outside write.
+        """Log a warning about the changes. If a hook of the task might have committed them, also report a mistake.
 
-        The body commits anyway, because that hook may just as well have discarded them.
+        That mistake is a write outside of the receiver's transaction. The task commits anyway, because its hook may
+        just as well have discarded the changes.
 
-        Receivers of `task_postrun` have already had their turn in this thread. Whether they would have committed after
-        a success cannot be known, and most only clean up or trace. So they are only a reason to warn.
+        Receivers of `task_postrun` have already been called in this thread. Whether they would have committed after a
+        success cannot be known, and most only clean up or trace. So they are only a reason to warn.
         """
         if self.unwritten:
             _standard_log.warning("%s %s", task.name, _ADVICE)
@@ -78,7 +84,7 @@ def watching() -> Iterator[SessionTracker]:
 
 
 def _has_changes(session: Session) -> bool:
-    """An object is also `dirty` if an attribute was set to the value that it had."""
+    """Whether a flush would write anything. `dirty` alone also has objects that were set to the values they had."""
     return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
 
 

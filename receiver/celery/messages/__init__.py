@@ -1,11 +1,11 @@
-"""How Celery's messages are stored as tasks of Orbit. No I/O.
+"""How Celery's messages are stored as tasks of Orbit, the task queue. No I/O.
 
-conversion   a message as a task of Orbit, and back
-concurrency  the concurrency key of a message
-envelope     leaves the unused members out of a stored message
-encrypted    decides which messages are encrypted, and stores them so
+conversion   converts a message into a task of Orbit, and back
+concurrency  computes the concurrency key of a message
+envelope     leaves the fields with default values out of a stored message
+encrypted    decides which messages are encrypted, and encrypts them
 large        keeps a large message in the application's database
-steps        recognises a step that Celery publishes again
-first_sent   when the work of a message was sent, which decides whether a revocation is meant for it
-values       carries a value, such as that of an exactly_once body, inside a message
+steps        gives the steps of a canvas idempotency keys, so that one which is published twice runs once
+first_sent   records when a message's work was first sent, which decides whether a revocation applies to it
+values       serializes a value, such as that of an exactly_once body, to carry it inside a message
 """

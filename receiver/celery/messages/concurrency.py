@@ -1,7 +1,11 @@
-"""The option `concurrency_key` of a call or a task, as Orbit's concurrency key.
+"""Turn the option `concurrency_key` of a Celery task or call into a concurrency key of Orbit, the task queue.
 
-The option of a call is a property of its message. That of a task is evaluated for each message, because a step only
-gets its arguments when it is sent, and a retry can change them.
+Orbit runs the tasks that have the same key one at a time. `conversion` asks for the key of each message that is sent.
+The option can be given in two places:
+
+- On a call, as in `apply_async(concurrency_key=...)`. It is then a property of the message.
+- On a task, as a string or as a function of the task's arguments. That is evaluated for each message, because a step of
+  a canvas only gets its arguments when it is sent, and a retry can change them.
 
 Celery accepts any name for an option, and applications had their own of this name before we did. So an option that
 cannot be a key is ignored with a warning, and is no error.
@@ -31,7 +35,7 @@ OPTION: Final = "concurrency_key"
 
 _VALID_IN_ORBIT: Final = re.compile(rb"[!-~]{1,128}")
 _READABLE_PREFIX_BYTES: Final = 63
-"""With a separator and a digest, this makes the longest key that Orbit takes."""
+"""How much of an invalid key is kept. With a separator and a digest, this makes the longest key that Orbit takes."""
 _POSITIONAL_KINDS: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY})
 
 _standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
@@ -48,7 +52,7 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
 
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
-    """Celery only passes on the options that it knows."""
+    """Return the option of the running task's call if the message is its retry. Celery drops unknown options there."""
     tracker = steps.CURRENT_TRACKER.get()
     if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
@@ -56,7 +60,11 @@ def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
 
 
 def _option_of_schedule_entry(celery: Any, message: Message) -> object:
-    """django-celery-beat has no column for the option. An entry that only exists in its table uses a header."""
+    """Return the option of the periodic task's entry for which django-celery-beat sends this message.
+
+    Its table has no column for the option, so this reads `beat_schedule`. An entry that only exists in the table gives
+    the option as a header.
+    """
     headers, name = message["headers"], schedule_entry_name(message)
     if name is None or headers.get("parent_id"):  # a task can copy its headers to the tasks that it sends
         return None
@@ -71,7 +79,7 @@ def has_option(task: Any) -> bool:
 
 
 def effective_option(task: Any) -> object:
-    """Return a task's option, or None if it has none or that is always ignored."""
+    """Return a task's option, or None if it has none or has one that is always ignored."""
     value = _declared_option(task)
     return None if value is None or _reason_to_ignore(task, value) else value
 
@@ -91,7 +99,10 @@ def check_option(task: Any) -> IgnoredSetting | None:
 
 
 def _declared_option(task: Any) -> object:
-    """A method or a property of this name belongs to the application."""
+    """Return the string or function that a task declares as its option, or None.
+
+    A method or a property of this name belongs to the application, and is not an option.
+    """
     if task is None:
         return None
     value = vars(task).get(OPTION, inspect.getattr_static(task.__class__, OPTION, None))  # the task can be a proxy
@@ -106,6 +117,7 @@ def _declared_option(task: Any) -> object:
 
 
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
+    """Return the warning for an option that can never apply to this task, or None."""
     if getattr(task, "exactly_once", False):
         return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):
@@ -114,7 +126,7 @@ def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
 
 
 def _can_be_called(function: Callable[..., object], task: Any) -> bool:
-    """Whether any call of the task can have the arguments that the function needs."""
+    """Whether some call of the task can supply the arguments that the key function needs."""
     try:
         signature = inspect.signature(_bind_self(function, task))
     except (TypeError, ValueError):  # a compiled function may have no signature
@@ -135,6 +147,7 @@ def _can_bind(signature: inspect.Signature, args: Sequence[object], kwargs: Mapp
 
 
 def _python_signature_of(task: Any) -> inspect.Signature:
+    """Return the parameters of a task's function, without `self`."""
     run = inspect.getattr_static(task.__class__, "run")  # `autoretry_for` wraps that of the instance
     try:
         return inspect.signature(run.__get__(task))
@@ -143,6 +156,7 @@ def _python_signature_of(task: Any) -> inspect.Signature:
 
 
 def _bind_self(function: Callable[..., object], task: Any) -> Callable[..., object]:
+    """Pass the task to a key function whose first parameter is called `self`."""
     return partial(function, task) if next(iter(inspect.signature(function).parameters), None) == "self" else function
 
 
@@ -155,7 +169,7 @@ def _takes_var_keywords(signature: inspect.Signature) -> bool:
 
 
 def key_from_call_option(celery: Any, task_name: str, value: object) -> str | None:
-    """Return the key that a call's option gives to the named task, or None if it is not set or is ignored."""
+    """Return the key for the option of a call, or None if that is not set or is ignored."""
     if value is not None and getattr(celery.tasks.get(task_name), "exactly_once", False):
         _warn_once(_exactly_once_warning(task_name))
         return None
@@ -179,7 +193,10 @@ def key_from_task_option(task: Any, args: Sequence[object], kwargs: Mapping[str,
 def _call_key_function(
     function: Callable[..., object], task: Any, args: Sequence[object], kwargs: Mapping[str, object]
 ) -> object:
-    """Pass the arguments that a function names, so that the key does not depend on how a caller has passed them."""
+    """Call a key function with those of the task's arguments that it names. Return None if they do not fit.
+
+    They are matched by name, so that the key does not depend on how a caller has passed them.
+    """
     bound = _python_signature_of(task).bind_partial(*args, **kwargs)
     bound.apply_defaults()
     signature = inspect.signature(function)
@@ -199,7 +216,10 @@ def _call_key_function(
 
 
 def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> str | None:
-    """Return the key of a map with these arguments. It is one task, so it can hold only one. Raises InvalidRequest."""
+    """Return the key for a call of `celery.map` or `celery.starmap` with these keyword arguments.
+
+    A map runs all its items in one task, which can hold only one key. Raises InvalidRequest if they need several.
+    """
     signature = kwargs.get("task", {})
     name = signature.get("task")
     if (key := key_from_call_option(celery, name, signature.get("options", {}).get(OPTION))) is not None:
@@ -218,7 +238,10 @@ def is_valid_key(value: object) -> TypeGuard[str | int | UUID]:
 
 
 def _to_orbit_key(task_name: str, key: object) -> str | None:
-    """Return a key of the named task in Orbit's format. Waiting tasks have it, so it may never change."""
+    """Return a key in Orbit's format. One that is too long or not printable ASCII becomes a prefix and a hash.
+
+    Tasks that are already queued have keys in this format, so it may never change.
+    """
     if key is None:
         return None
     if not is_valid_key(key):
@@ -233,7 +256,10 @@ def _to_orbit_key(task_name: str, key: object) -> str | None:
 
 
 def _text_of(key: str | int | UUID) -> str:
-    """A subclass, such as an enum, can have its own `str`. A retry would have another key, as JSON drops the class."""
+    """Return a key as a text, as its base class would.
+
+    A subclass, such as an enum, can have its own `str`. A retry would then have another key, as JSON drops the class.
+    """
     if isinstance(key, str):
         return key
     return int.__repr__(key) if isinstance(key, int) else UUID.__str__(key)

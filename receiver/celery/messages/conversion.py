@@ -1,4 +1,18 @@
-"""A message of Celery as a task of Orbit, and back. No I/O. Waiting tasks have this form, so it may only grow."""
+"""Convert a Celery message into a task of Orbit, the task queue, and back. No I/O.
+
+A sender calls `build_submission`. The whole message, as JSON, becomes the task's payload, and Celery's options, such as
+`eta` and `priority`, become Orbit's. A worker parses the payload, and gives Celery what `to_kombu_message` makes of it.
+
+Orbit routes a task by a *handler* name and a *version*, and each worker asks for the pairs that it can run. The handler
+is normally the name of the Celery task. The constants below are the handlers that many tasks share, and their version
+names the Celery queue.
+
+An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
+tracer has not seen, such as a cancellation or the commit of an `exactly_once` body. Its payload is the original message
+with one more field, `end`, which describes that outcome.
+
+Tasks that are already queued have these formats, so fields may be added, but not changed or removed.
+"""
 
 from __future__ import annotations
 
@@ -35,19 +49,19 @@ from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = exactly_once.CELERY
 OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
-"""The name of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
+"""The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
 ANNOUNCE_HANDLER: Final = "celery.announce"
-"""The task that tells Celery of an end which its tracer has not seen."""
+"""The handler of announcements."""
 LARGE_HANDLER: Final = "celery.large"
-"""The name of all calls whose message is in `receiver_bodies`."""
+"""The handler of all calls whose message is too large for a payload, and is kept in `receiver_bodies`."""
 LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
-"""The name of an announcement whose message is there."""
+"""The handler of the announcements whose message is kept there."""
 REFERENCE_FIELD: Final = "stored"
-"""The member by which a payload refers to such a message."""
+"""The field by which a payload refers to such a message; see `large`."""
 
 ANY_WORKER_VERSION: Final = "end"
-"""The version of `ANNOUNCE_HANDLER` for what a worker of any queue can do, if it has our result backend."""
+"""The version of the announcements that a worker of any queue can run, if it has our result backend."""
 
 MAP_TASKS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
@@ -57,13 +71,13 @@ _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
 _MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _MIN_STEPS_TO_COMPRESS: Final = 10
-"""With fewer steps after it, compression would save little of a message, which a person could then no longer read."""
+"""With fewer steps after it, compression would save little of a message, and an operator could no longer read it."""
 _MAX_ATTEMPTS: Final = 10
 _MEMORY_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
 
 class Submission(NamedTuple):
-    """The arguments of `row_of`."""
+    """A task as it is submitted to Orbit through the outbox. `key` is its idempotency key."""
 
     handler: str
     payload: Raw
@@ -83,17 +97,20 @@ def routed_queue_of(celery: Any, name: str) -> str:
 
 
 def is_exactly_once(task: Any) -> bool:
-    """Whether the task's body runs as its result function."""
+    """Whether the task has `exactly_once=True`, so that its body runs in the transaction that stores its result."""
     return bool(getattr(task, "exactly_once", False))
 
 
 def is_wrapped_in_once(task: Any) -> bool:
-    """Whether the task's function is wholly inside `once`. `autoretry_for` and Sentry wrap that of the instance."""
+    """Whether the decorator `once` surrounds the whole function of a task.
+
+    This reads `run` of the class, because `autoretry_for` and Sentry wrap that of the instance.
+    """
     return is_wholly_once(getattr(task.__class__, "run", None))
 
 
 def is_idempotent(task: Any) -> bool:
-    """Whether a task says that a second attempt is safe. None, for a task without a definition, does not."""
+    """Whether a task's options say that a second attempt is safe. False for None, which is an unknown task."""
     return any(getattr(task, option, False) for option in ("acks_late", "retry_on_worker_lost"))
 
 
@@ -114,6 +131,7 @@ def calls_ordinary_task(celery: Any, message: Message) -> bool:
 
 
 def _called_task_name(message: Message) -> str:
+    """Return the name of a message's task. For a map, return that of the task which it calls for each item."""
     name = message["headers"]["task"]
     if name in MAP_TASKS:
         return str(_decode_body(message)[1].get("task", {}).get("task"))
@@ -121,7 +139,7 @@ def _called_task_name(message: Message) -> str:
 
 
 def parse_stored_message(payload: bytes) -> Message:
-    """Return the message that is a task's payload. Of an encrypted one, only the outline can be read."""
+    """Return the message in a task's payload. Of an encrypted one, only the plaintext fields can be read."""
     message: Message = json.loads(payload)
     return message
 
@@ -132,7 +150,7 @@ def parse_and_decrypt_message(payload: bytes) -> Message:
 
 
 def build_submission(celery: Any, message: Message) -> Submission:
-    """Return the task for a message. Raises InvalidRequest, and InvalidConfiguration if it lacks a key."""
+    """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
     read_body = partial(_body_if_it_may_have_signatures, celery, message)
@@ -171,10 +189,11 @@ def build_submission(celery: Any, message: Message) -> Submission:
 
 
 def _compressed_if_long(step: Submission, message: Message) -> Submission:
-    """Each step carries all later ones, and six tables have its payload. So compress it if many steps follow.
+    """Compress the message of a canvas step if many steps follow it.
 
-    Nothing else of the task changes, so a replay recognises it in either form. That is why a large message stays as it
-    is, with the handler `LARGE_HANDLER`. So does an encrypted one, whose length would otherwise tell something of its content.
+    Each step of a chain carries all later ones, and six tables have its payload. Nothing else of the task changes, so a
+    replay recognises it in either form. That is why a large message stays as it is, with its `LARGE_HANDLER`. So does
+    an encrypted one, whose length would otherwise tell something of its content.
     """
     if ENCRYPTED in message or len(step.payload) > _MAX_PAYLOAD_BYTES:
         return step
@@ -203,14 +222,17 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
 
 
 def hand_back_versions(message: Message, *, commits_end: bool) -> str:
-    """Return the versions with which a worker hands a message back for its `exactly_once` body."""
+    """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
+
+    `commits_end` says that the task's state and next steps will commit with its body.
+    """
     if commits_end:
         return exactly_once.CELERY_WITH_END
     return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
 
 
 def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
-    """Return the arguments and further steps of a message, unless no encrypted signature can be among them."""
+    """Return the decoded body of a message, or None if it cannot have a signature that asks for encryption."""
     is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
     if is_text and '"options"' not in message["body"]:
         return None
@@ -219,7 +241,10 @@ def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
 
 
 def _uses_our_backend(celery: Any) -> bool:
-    """A sender only needs this for the length of a mark, so the name is enough."""
+    """Whether the app's settings name our result backend.
+
+    A sender only needs this for the length of `hand_back_versions`, so the name is enough.
+    """
     return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
 
@@ -237,7 +262,10 @@ def _check_size(message: Message) -> None:
 
 
 def step_id_of(message: Message) -> str:
-    """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
+    """Return the id under which the task before a message knows it as a step.
+
+    That is the message's own id, except for `chord_unlock`, which goes by the id of the chord's body.
+    """
     headers = message["headers"]
     if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
         return next(steps.task_ids_in(_decode_body(message)[0]), headers["id"])
@@ -245,38 +273,39 @@ def step_id_of(message: Message) -> str:
 
 
 def build_announcement(message: Message, **end: object) -> Submission:
-    """Return the task that tells Celery how the task of a message has ended."""
+    """Return the announcement that the task of a message has finished. The keywords become its field `end`."""
     return _build_announcement(message, end, generate_key(ANNOUNCE_HANDLER))
 
 
 def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
-    """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
+    """Return the announcement that an operator has discarded a result. However often that is done, it is one task."""
     return _build_announcement(parse_stored_message(payload), end, derive_key(f"discard of {event_id}"))
 
 
 def _build_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
-    """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
+    """Add `end` to a message, but leave its other fields as stored, because a replay may compare whole payloads."""
     name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
     return _to_submission(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
 
 
 def backend_version_of(queue: str) -> str:
-    """Return the version of `ANNOUNCE_HANDLER` that only those workers of a queue ask for which have our result backend."""
+    """Return the version of announcements that a queue's workers only ask for if they have our result backend."""
     version = version_for_queue(queue)
     return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
 
 
 def require_our_backend(announcement: Submission, queue: str) -> Submission:
-    """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
+    """Keep an announcement from the workers that would write to another result backend, as those of 0.6.0 do."""
     return _with_version(announcement, backend_version_of(queue))
 
 
 def build_any_worker_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
-    """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
+    """Return an announcement that runs no task's hooks. The headers only name the task, for the dashboard."""
     return _with_version(_build_announcement(message | {"queue": ANY_WORKER_VERSION}, end, key), ANY_WORKER_VERSION)
 
 
 def _with_version(announcement: Submission, version: str) -> Submission:
+    """Change the version of an announcement, but keep the id of the encryption key that is a part of it."""
     key_id = key_id_in(announcement.options["version"])
     return announcement._replace(options=announcement.options | {"version": version_with(key_id, version)})
 
@@ -296,7 +325,11 @@ def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bo
 
 
 def _to_submission(shared_handler: str | None, message: Message, options: Options, key: str) -> Submission:
-    """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
+    """Add the labels and options that all tasks have, and encrypt the message if it is marked for that.
+
+    Orbit gets no timeouts, because our worker enforces Celery's time limits. Unless `options` has `idempotent`, the
+    further attempts are only used for a task that has not begun.
+    """
     name = name_of(message["headers"]["task"])
     labels = {"id": id_label_of(message)}
     defaults: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _MAX_ATTEMPTS, "labels": labels}
@@ -320,7 +353,10 @@ def _encode_payload(stored: Message) -> Raw:
 
 
 def _stable_content(message: Message) -> str:
-    """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
+    """Return the part of a message that must be the same when it is sent again under the same key.
+
+    Its digest tells a duplicate from a conflict. Ids, times, traces and memory addresses differ, and are left out.
+    """
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
         return ""  # what waits for a chord only has ids, and an error only says that the task is given up
@@ -334,12 +370,15 @@ def _stable_content(message: Message) -> str:
 
 
 def _decode_body(message: Message) -> Any:
-    """Return the arguments, keyword arguments and further steps of a message that is trusted, whatever its type."""
+    """Return the args, kwargs and further steps of a message that is trusted, whatever its content type."""
     return to_kombu_message(message, [message["content-type"]]).payload
 
 
 def _orbit_priority(celery: Any, properties: Mapping[str, Any]) -> int:
-    """An application that was written for Redis means 0 as the highest priority, and one for RabbitMQ as the lowest."""
+    """Return a message's priority from 0 to 9, of which 9 is the highest.
+
+    An application that was written for Redis means 0 as the highest priority, and one for RabbitMQ as the lowest.
+    """
     priority = max(0, min(9, int(properties.get("priority") or 0)))
     was_redis = re.match(r"\W*(redis|sentinel|valkey)", str(celery.conf.broker_write_url))
     return 9 - priority if was_redis else priority

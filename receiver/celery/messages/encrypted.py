@@ -1,9 +1,15 @@
-"""Which of Celery's messages are encrypted, and how they are stored.
+"""Decide which of Celery's messages are encrypted, and convert them into their stored form.
 
-A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. In
-memory, it is whole, and has `"encrypted": true`. What is stored is its *outline*, which has the names, the ids and the
-times, and has the ciphertext of the whole message in that member. An `end` is encrypted by itself, so that a failure
-can be announced without the key of its message. Waiting tasks have this form, so it may only grow.
+A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. For
+the last rule, workers wrap each task in `track_run`, which notes in an `EncryptionScope` whether that run is encrypted.
+
+In memory, such a message is complete, and is only marked with `"encrypted": true`. What is stored is its *outline*: the
+names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
+
+An announcement is a message with a further field `end`, which describes the task's outcome; see `conversion`. That
+field is encrypted separately, so that a failure can be announced without the encryption key of its message.
+
+Tasks that are already queued have this format, so fields may be added, but not changed or removed.
 """
 
 from __future__ import annotations
@@ -27,23 +33,24 @@ if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
 
 KEY_ID_FIELD: Final = "key_id"
-"""The member with which the reference to a large message names the key of that message."""
+"""The field in which the reference to a large message has the id of that message's encryption key."""
 
 _PLAINTEXT_FIELDS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
 _PLAINTEXT_OUTCOME_FIELDS: Final = ("state", "code", "chord")
 _PLAINTEXT_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
-"""An application can build the name in `shadow` from the arguments."""
+"""`shadow` is left out, because an application can build that name from the arguments."""
 
 _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
+"""The runs in all threads, for a thread that a task has started and that so lacks its context."""
 
 
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
-    """While an encrypted message runs, encrypt all that it stores and sends."""
+    """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
     # An `exactly_once` body shares the state of its call, whose hooks run after this block.
     call_secrecy = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
     run = call_secrecy or EncryptionScope()
@@ -84,7 +91,7 @@ def is_encrypted_run() -> bool:
 
 
 def is_state_encrypted() -> bool:
-    """Whether a state that is stored now must be encrypted. An application can also store one outside of any task."""
+    """Whether a state that goes to the result backend now must be encrypted, also outside of any task."""
     return is_encrypted_run() or (_RUN.get() is None and encrypts_all())
 
 
@@ -112,9 +119,10 @@ def _is_encrypted_entry(entry: object) -> bool:
 
 
 def needs_encryption(celery: Any, task_name: str, call_option: object, get_signatures: Callable[[], object]) -> bool:
-    """Whether a new message for a task is encrypted. `carried` returns its signatures. Raises InvalidConfiguration.
+    """Whether a new message for a task must be encrypted. Raises InvalidConfiguration.
 
-    The option of the call overrides that of the task, which overrides the setting for all tasks.
+    The option of the call overrides that of the task, which overrides the setting for all tasks. `get_signatures`
+    returns the part of the message that can have signatures, and is only called if that matters.
     """
     if is_encrypted_run() or _asks_for_encryption(celery, task_name, call_option):
         return True
@@ -129,7 +137,7 @@ def has_encrypted_tasks(celery: Any) -> bool:
 
 
 def has_encrypted_schedule_entries(celery: Any) -> bool:
-    """Whether an entry of `beat_schedule` has the option."""
+    """Whether an entry of `beat_schedule` has the option `encrypted`."""
     return any(map(_is_encrypted_entry, celery.conf.beat_schedule.values()))
 
 
@@ -152,9 +160,10 @@ def _asks_for_encryption(celery: Any, task_name: str, call_option: object) -> bo
 
 
 def _is_our_option(value: object) -> bool:
-    """Celery lets tasks and calls have any option, so an application may have used the name before we took it.
+    """Whether a value of the option `encrypted` is meant for us.
 
-    Once it has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
+    Celery lets tasks and calls have any option, so an application may have used the name before we took it. But once it
+    has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
     """
     if value is None or callable(value):
         return False
@@ -162,7 +171,10 @@ def _is_our_option(value: object) -> bool:
 
 
 def _signature_options_in(value: object) -> Iterator[tuple[str, object]]:
-    """Yield the task and the option of each signature in a value. With pickle, a value can contain itself."""
+    """Yield the task's name and the option `encrypted` of each signature in a value.
+
+    With pickle, a value can contain itself, so no container is visited twice.
+    """
     stack, seen = [value], set()
     while stack:
         item = stack.pop()
@@ -178,7 +190,10 @@ def _signature_options_in(value: object) -> Iterator[tuple[str, object]]:
 
 
 def to_stored_form(message: Message) -> Message:
-    """Return a message as it is stored. Raises InvalidConfiguration."""
+    """Return the outline of a message that is marked as encrypted, and any other as it is.
+
+    Raises InvalidConfiguration.
+    """
     if message.get(ENCRYPTED) is not True:
         return message
     headers = {name: message["headers"][name] for name in _PLAINTEXT_HEADERS if name in message["headers"]}

@@ -1,8 +1,11 @@
-"""Store a message without the members that only say that a feature is not used. No I/O.
+"""Make a stored Celery message smaller: leave out the fields that have their default values, or compress it. No I/O.
 
-The binary log has about ten copies of each payload. A worker of 0.5.0 fills nothing in, so a member is only left out if
-`task.request` has the same value without it. That is not true of `stamps`, `timelimit`, `ignore_result` and the
-properties. Waiting tasks rely on these defaults, so they may never change.
+A sender calls `without_defaults`, and the worker restores the message with `with_defaults`. The size matters, because
+MySQL's binary log has about ten copies of each payload.
+
+A worker of 0.5.0 restores nothing, so a field is only left out if `task.request` has the same value without it. That is
+not true of `stamps`, `timelimit`, `ignore_result` and the properties. Tasks that are already queued rely on these
+defaults, so they may never change.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from kombu.compression import compress
 
 Message: TypeAlias = dict[str, Any]
+"""A message as kombu gives it to a transport, with `headers`, `properties` and `body`, and with fields of our own."""
 
 _DEFAULT_HEADERS: Final = {
     "eta": None,
@@ -40,9 +44,9 @@ DESCRIBING_HEADERS: Final = (
     "group",
     "ignore_result",
 )
-"""What pages and workers read of a message that is stored elsewhere, or is encrypted."""
+"""The headers that the dashboard and workers must be able to read even if a message is large or encrypted."""
 NO_STEPS_FIELD: Final = "no_steps"
-"""The member by which an encrypted message says that nothing follows it."""
+"""The field by which an encrypted message says that no chain, link or chord follows it."""
 
 # A body is the list of the arguments, the keyword arguments and the further steps. These are two ways for it to end.
 _NULL_STEPS: Final = ', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'

@@ -1,10 +1,13 @@
-"""When the application has sent a message's work, which decides whether a revocation is meant for it. No I/O.
+"""Record when the application first sent the work that a message belongs to. No I/O.
 
-A retry, a replacement and a later step are not sent by the application. They count as sent with the first task, however
-late they follow, so each inherits two members of its message. Waiting tasks have these, so they may never change:
+A revocation only applies to work that was sent before it, so workers compare the two times. But a retry, a replacement
+and a later step of a canvas are sent by Celery, not by the application. They count as sent with the first task, however
+late they follow, so each inherits two fields from that task's message:
 
-- `first_key` is that task's key. Its row in the outbox has the time by the database's clock.
+- `first_key` is the first task's idempotency key. Its row in the outbox has the time by the database's clock.
 - `sent_at` is the Unix time of its sender, because retention can remove that row before the work has ended.
+
+Tasks that are already queued have these fields, so they may never change.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ class FirstSent(NamedTuple):
 
 
 class _RunningTask(NamedTuple):
+    """The request of the running task, the ids of the steps that follow it, and the fields that it passes on."""
+
     request: Mapping[str, Any]
     step_ids: frozenset[str]
     inherited: Mapping[str, object]
@@ -41,7 +46,7 @@ _RUNNING_TASK: Final[ContextVar[_RunningTask | None]] = ContextVar("receiver_cel
 
 
 def from_message(message: Mapping[str, Any], key: str | None) -> FirstSent:
-    """Return what is known of a stored message, whose own task has this key."""
+    """Return when the work of a stored message was first sent. `key` is that of the message's own task."""
     at = None
     with suppress(KeyError, TypeError, ValueError, OverflowError, OSError):  # anybody can submit a payload to Orbit
         at = datetime.fromtimestamp(int(message[TIME_FIELD]), UTC).replace(tzinfo=None)
@@ -52,7 +57,7 @@ def from_message(message: Mapping[str, Any], key: str | None) -> FirstSent:
 def propagate(
     message: Mapping[str, Any], key: str | None, request: Mapping[str, Any], step_ids: frozenset[str]
 ) -> Iterator[None]:
-    """Let the successors and the foretold steps of a running message inherit from it."""
+    """Pass the fields of a running message on to its retry, its replacement and the steps in `step_ids`."""
     fields = {KEY_FIELD: _first_key(message, key), TIME_FIELD: message.get(TIME_FIELD)}
     inherited = {name: value for name, value in fields.items() if value is not None}
     token = _RUNNING_TASK.set(_RunningTask(request, step_ids, inherited))
@@ -63,7 +68,7 @@ def propagate(
 
 
 def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
-    """Return the members for a message that is being published."""
+    """Return the fields for a message that is being published: the inherited ones, or else the present time."""
     running = _RUNNING_TASK.get()
     if running and (step_id in running.step_ids or steps.is_successor(headers, running.request)):
         return running.inherited
@@ -71,6 +76,7 @@ def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[
 
 
 def _first_key(message: Mapping[str, Any], key: str | None) -> str | None:
+    """Return the key of the first task, or None for a message of an old release that may be a later step."""
     if KEY_FIELD in message:
         return str(message[KEY_FIELD])
     may_be_step_of_old_release = TIME_FIELD not in message and is_derived(key or "")

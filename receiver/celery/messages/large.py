@@ -1,7 +1,11 @@
-"""A message that is too large for a payload, as rows of `receiver_bodies` and a reference to them. No I/O.
+"""Store a Celery message that is too large for the payload of a task in Orbit, the task queue. No I/O.
 
-A reference looks like a message without a body, so a page can show its name and its id. Its task has a handler that no
-worker of 0.5.0 asks for. Waiting tasks have this form, so it may only grow.
+The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
+(the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
+Its task has a handler that no worker of 0.5.0 asks for.
+
+If the message is an announcement (see `conversion`), it has a field `end` with the outcome of a task, of which the
+reference keeps a summary. Tasks that are already queued have this format, so it may only get further fields.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 MESSAGE_MISSING: Final = "MESSAGE_MISSING"
-"""The code of a task whose rows are gone or damaged."""
+"""The error code of a task whose rows are gone or damaged."""
 
 _MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _PART_BYTES: Final = 256 * KIB
@@ -53,7 +57,7 @@ def is_large(task: Submission) -> bool:
 
 
 def digest_of(key: str, text: bytes) -> str:
-    """Return the name of a stored message. It covers the key, so no two tasks share rows, and each can go alone."""
+    """Return the id of a stored message. It covers the task's key, so no two tasks share rows that pruning deletes."""
     return hashlib.sha256(key.encode() + b"\n" + text).hexdigest()
 
 
@@ -99,14 +103,17 @@ def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
 
 
 def with_delayed_pruning(writes: list[CompanionWrite]) -> list[CompanionWrite]:
-    """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
+    """Give a message's rows a time in the future, because its task is only written later, with an outcome.
+
+    Until then, pruning would take them for the rows of a task that is gone, and delete them.
+    """
     return [
         (text, {**values, "ahead_s": UNUSED_PIECES_S} if text is INSERT_PART else values) for text, values in writes
     ]
 
 
 def placeholder_for_missing(reference: Mapping[str, Any]) -> Message:
-    """Return a message by which Celery can still be told of a failure when the stored one is missing. Never run it."""
+    """Return a message that can still announce a failure, for an announcement whose rows are gone. Never run it."""
     end = reference["end"]
     if end["state"] == "SUCCEEDED":  # its value was in the rows
         end = {"state": "FAILED", "code": MESSAGE_MISSING}
@@ -114,7 +121,7 @@ def placeholder_for_missing(reference: Mapping[str, Any]) -> Message:
 
 
 def placeholder_message(message: Mapping[str, Any]) -> Message:
-    """Return a message that has only these headers and this queue. Never run it."""
+    """Return a message with the same headers and queue, but without arguments. Never run it."""
     return {
         "headers": message["headers"],
         "queue": message["queue"],

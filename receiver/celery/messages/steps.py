@@ -1,11 +1,16 @@
-"""Recognise a step that Celery publishes again, so that it stays one task. No I/O.
+"""Give the steps of a Celery canvas deterministic idempotency keys, so that one which is published twice runs once.
 
-A task that runs twice, as after a crash with `acks_late`, publishes the next step of its chain twice. Celery's id alone
-cannot be that step's key, because an application may use an id again, and expects another run. So the key follows from
-the id and from the *lineage*: the key of the task whose message has foretold the step.
+A *step* is a signature that a task's message names to run after it: the rest of its chain, a callback, an errback, or
+the body of its chord. Callbacks and errbacks are *links*. A task that runs twice, as after a crash with `acks_late`,
+publishes its steps twice.
 
-A retry, or a replacement by a single task, takes over the id and the steps of its task, and with them the lineage. The
-tasks of a larger replacement each have their own, because with a shared one, their steps would look like duplicates.
+Celery's task id alone cannot be a step's key, because an application may use an id again, and then expects another run.
+So the key is derived from the id and from the *lineage*, which is the key of the task whose message names the step. A
+worker runs each task inside `track_steps`, and `conversion` asks that tracker for the key of each new message.
+
+A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task, and with them
+the lineage. The tasks of a larger replacement each have their own, because with a shared one, their steps would look
+like duplicates. Nothing here does I/O.
 """
 
 from __future__ import annotations
@@ -21,22 +26,23 @@ from typing import Any, Final, NamedTuple
 from receiver.outbox.keys import DerivedKey, derive_key, is_derived
 
 CHORD_UNLOCK: Final = "celery.chord_unlock"
-"""Celery's task that waits for a chord if the backend cannot count. Its second argument is the chord's callback."""
+"""Celery's task that polls a chord's header if the backend cannot count it. Its second argument is the chord's body."""
 
 LINEAGE_FIELD: Final = "lineage"
-"""The member of a stored message that has an inherited lineage."""
+"""The field of a stored message that has an inherited `Lineage.key`."""
 _REPLACED_FIELD: Final = "replaced"
-"""The member of a stored message that has `Lineage.replaced`."""
+"""The field of a stored message that has `Lineage.replaced`."""
 REQUEUES_FIELD: Final = "requeues"
-"""The member of a stored message that counts how often it was rejected and sent again."""
+"""The field of a stored message that counts how often it was rejected and sent again."""
 
 NESTING_HEADER: Final = "replaced_task_nesting"
+"""Celery's header that grows by one with each `Task.replace`."""
 _LINK_FIELDS: Final = ("callbacks", "errbacks")
 _ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
 
 
 class Lineage(NamedTuple):
-    """Where the keys of a task's steps come from.
+    """What the keys of a task's steps are derived from. `key` is the task's own key, or the one that it inherits.
 
     If the task is part of a replacement, `replaced` maps the id of the replaced task to that task's lineage. The
     replacement's last step takes over this id, and so stays one task even if the replacement was sent twice.
@@ -45,10 +51,11 @@ class Lineage(NamedTuple):
     key: str
     replaced: Mapping[str, str]
     link_id_seed: str
-    """Links without an id get one from this text. Inherited links have theirs, which a new link must not repeat."""
+    """Links without an id get one that is derived from this text. A retry has its own seed, because the links that
+    it inherits already have ids, which a new link must not repeat."""
 
     def as_message_fields(self) -> dict[str, object]:
-        """Return the members with which a stored message inherits this lineage."""
+        """Return the fields with which a stored message inherits this lineage."""
         return {LINEAGE_FIELD: self.key, _REPLACED_FIELD: self.replaced} if self.replaced else {LINEAGE_FIELD: self.key}
 
 
@@ -64,7 +71,11 @@ def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
 
 @dataclass(slots=True)
 class StepTracker:
-    """What one run of a task may publish again in another run. `task_id` is Orbit's."""
+    """Derives the keys for what one run of a task publishes, so that another run would get the same keys.
+
+    `request` is Celery's request as a dictionary, `task_id` is the task's id in Orbit, and `step_ids` has Celery's ids
+    of its steps. `published` counts the messages so far by their id and queue.
+    """
 
     request: Mapping[str, Any]
     lineage: Lineage
@@ -73,7 +84,7 @@ class StepTracker:
     published: Counter[tuple[str, str]] = field(default_factory=Counter)
 
     def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
-        """Return the key for a message, or None if the application has sent it of its own accord."""
+        """Return the key for a step, a retry or a replacement. Return None for a task that the application sends."""
         if step_id == self.request["id"]:
             # Not the lineage, because all retries of a task share that and the id.
             source = f"successor of {self.task_id}"
@@ -86,7 +97,7 @@ class StepTracker:
         return derive_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
 
     def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
-        """Return the members that a new message with these headers inherits from the running task."""
+        """Return the fields that a new message with these headers inherits from the running task."""
         own_id, is_replacement = self.request["id"], _has_higher_count(NESTING_HEADER, headers, self.request)
         if headers["id"] != own_id:
             return {_REPLACED_FIELD: {own_id: self.lineage.key}} if is_replacement and own_id else {}
@@ -103,7 +114,7 @@ CURRENT_TRACKER: Final[ContextVar[StepTracker | None]] = ContextVar("receiver_ce
 
 @contextmanager
 def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, task_id: str) -> Iterator[None]:
-    """Note the steps of a request while its task runs."""
+    """Set `CURRENT_TRACKER` while the task of a request runs."""
     token = CURRENT_TRACKER.set(
         StepTracker(request, lineage, task_id, collect_step_ids(request, args, lineage.link_id_seed))
     )
@@ -114,7 +125,7 @@ def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, t
 
 
 def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str) -> frozenset[str]:
-    """Return the ids of the steps that can follow a request. Its links get ids here, if they have none."""
+    """Return the ids of the steps that can follow a request. Simple links that have no id get one here, in place."""
     for field_name in _LINK_FIELDS:
         for number, link in enumerate(request.get(field_name) or ()):
             _assign_link_ids(link, f"{link_id_seed}/{field_name}/{number}")
@@ -125,10 +136,10 @@ def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str
 
 
 def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str) -> None:
-    """Give ids to the links that `foretell` leaves without, so that all are recognised when the tracer sends them.
+    """Give ids to the links that `collect_step_ids` skips, so that all are recognised when the tracer sends them.
 
-    They follow from the lineage, because both a person's retry and their decision can lead to a step. This is only for
-    a task whose steps commit together, with its end; see `_assign_link_ids`.
+    The ids are deterministic, because both an operator's retry and their manual resolution can lead to the same step.
+    This is only for a task whose steps commit together, with its outcome; see `_assign_link_ids`.
     """
     for field_name in _LINK_FIELDS:
         for number, link in enumerate(request.get(field_name) or ()):
@@ -139,7 +150,7 @@ def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str)
 
 
 def _freeze_deterministically(signature: Any, seed: str) -> Any:
-    """Let Celery choose the missing ids, and then replace each with one that follows from its place."""
+    """Let Celery choose the missing ids, and then replace each with one that is derived from `seed`."""
     existing_ids = set(task_ids_in(signature))
     signature.freeze()
     random_ids = [task_id for task_id in dict.fromkeys(task_ids_in(signature)) if task_id not in existing_ids]
@@ -157,11 +168,12 @@ def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool
 
 
 def _has_higher_count(header_name: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
+    """Whether a counter, such as `retries`, is higher in a new message than in the running request."""
     return (headers.get(header_name) or 0) > (request.get(header_name) or 0)
 
 
 def task_ids_in(value: object) -> Iterator[str]:
-    """Yield the ids of all signatures in a value, each before those that it contains."""
+    """Yield the task ids of all signatures in a value, each before those that it contains."""
     return (options["task_id"] for options in _options_with_ids_in(value))
 
 
@@ -178,10 +190,12 @@ def _options_with_ids_in(value: object) -> Iterator[dict[str, Any]]:
 
 
 def _assign_link_ids(signature: Any, seed: str) -> None:
-    """Celery chooses the id of a link only when it publishes it, and so another one each time.
+    """Give ids to a link that is a single task, or a chain or group of single tasks.
 
-    A link that is or becomes a chord keeps that. If a crash cut its first publication short, members of two
-    publications would count for different groups, and neither would ever be complete.
+    Celery would choose them only when it publishes the link, and so other ones each time.
+
+    A link that is or becomes a chord keeps Celery's random ids. With fixed ones, if a crash cut its first publication
+    short, the tasks of two publications would count for different groups, and neither would ever be complete.
     """
     if not isinstance(signature, dict):
         return

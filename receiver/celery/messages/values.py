@@ -1,11 +1,12 @@
-"""The return value of an `exactly_once` body on its way to its announcement. No I/O.
+"""Serialize a task's return value, so that a later task gets an equal object. No I/O.
 
-Without the option, Celery's tracer has the object itself. It gives that to `on_success` and the signals, and lets the
-backend and each next step serialize it in their own ways. So the announcement should get an equal object.
+Normally, Celery's tracer has the returned object itself. It gives that to `on_success` and the signals, and lets the
+backend and each next step serialize it in their own ways. With `exactly_once`, hooks and signals run after the commit,
+in a separate internal task, the *announcement*. The value travels in the field `end` of that task's message.
 
-An `end` has the value in one *form* that every release reads, normally that of `result_serializer`. If this may lose
-something, as JSON does with a tuple, the member `exact` has a second form. Waiting tasks have these, so they may only
-grow.
+`end` has the value in a *primary* encoding that every release reads, normally that of `result_serializer`. If this may
+lose something, as JSON does with a tuple, the field `exact` has a second encoding. Tasks that are already queued have
+this format, so fields may be added, but not changed or removed.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from kombu.utils import json
 from orbit.runtime.logs import get_logger
 
 EncodedValue: TypeAlias = dict[str, Any]
+"""A serialized value: its content `type`, its character `encoding`, and its data in base64 as `value`."""
 
 EXACT_FIELD: Final = "exact"
 
@@ -37,9 +39,10 @@ _log: Final = get_logger(__name__)
 def success_outcome(
     value: object, conf: Any, step_serializers: Sequence[str], *, is_stored: bool, is_passed_on: bool
 ) -> EncodedValue:
-    """Return the `end` that announces a success. Raises EncodeError if somebody needs a value that has no form.
+    """Return the field `end` for a success. Raises EncodeError if the value is needed, but cannot be serialized.
 
-    `step_serializers` names the serializers of the task and of the steps that follow it.
+    It is needed if it `is_stored` in the result backend, or `is_passed_on` to a next step. `step_serializers` names the
+    serializers of the task and of the steps that follow it. `conf` is Celery's configuration.
     """
     step_serializers = accepted_serializers(step_serializers, conf.accept_content)
     is_needed = is_stored or is_passed_on
@@ -58,7 +61,7 @@ def success_outcome(
 
 
 def decode_return_value(end: Mapping[str, Any], conf: Any) -> object:
-    """Return the value of an `end`, from the best form that this worker accepts. Raises kombu's errors."""
+    """Return the value in an `end`, from the best encoding that this worker accepts. Raises kombu's errors."""
     if EXACT_FIELD in end:
         try:
             return decode(end[EXACT_FIELD], conf)
@@ -70,7 +73,10 @@ def decode_return_value(end: Mapping[str, Any], conf: Any) -> object:
 
 
 def _primary_encoding(value: object, conf: Any, step_serializers: Sequence[str], *, is_stored: bool) -> EncodedValue:
-    """A value that the backend cannot store fails here, while the body can still be rolled back."""
+    """Serialize a value with `result_serializer`. Unless the backend stores it, fall back to other serializers.
+
+    A value that the backend cannot store must fail here, while the body can still be rolled back.
+    """
     try:
         return encode(value, conf.result_serializer)
     except EncodeError:
@@ -83,7 +89,7 @@ def _primary_encoding(value: object, conf: Any, step_serializers: Sequence[str],
 
 
 def _exact_encodings(value: object, conf: Any, step_serializers: Sequence[str]) -> Iterator[EncodedValue]:
-    """Yield the forms that the value can have, the most faithful first."""
+    """Yield the encodings that the value can have, the most faithful first."""
     if accepted_serializers(["pickle"], conf.accept_content):
         with suppress(EncodeError):
             yield encode(value, "pickle")
@@ -95,7 +101,7 @@ def _exact_encodings(value: object, conf: Any, step_serializers: Sequence[str]) 
 
 
 def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, is_stored: bool) -> bool:
-    """Whether a form can be read, and leaves the result in the backend as it is."""
+    """Whether an encoding can be read, and leads to the same result in the backend as the primary one."""
     try:
         restored = decode(candidate, conf)
         return (
@@ -126,12 +132,12 @@ def serializer_of(celery: Any, signature: Mapping[str, Any]) -> str:
 
 
 def from_json_text(text: str) -> EncodedValue:
-    """Return the form of a value that a person has given as JSON."""
+    """Wrap a value that is already JSON, such as one that an operator has given."""
     return _to_encoded_value("application/json", "utf-8", text)
 
 
 def encode(value: object, serializer: str) -> EncodedValue:
-    """Raises EncodeError."""
+    """Serialize a value with one of kombu's serializers. Raises EncodeError."""
     return _to_encoded_value(*serialization.dumps(value, serializer))
 
 
@@ -159,7 +165,10 @@ def _is_plain_json(value: object) -> bool:
 
 
 def _add_type_tags(value: Any) -> object:
-    """Raises TypeError for what would come back as something else, such as an enum or a named tuple."""
+    """Turn each container into a list that begins with the name of its class, such as `["tuple", 1, 2]`.
+
+    Raises TypeError for what would come back as something else, such as an enum or a named tuple.
+    """
     value_type = type(value)
     if value_type in _SCALARS:
         return value

@@ -1,5 +1,5 @@
-"""What only serves a task that has another result backend than ours, or none.
+"""Support for Celery apps that have another result backend than ours, or none.
 
-reporting        makes the task's result for Orbit
-django_results   lets django-celery-results wait for MySQL
+reporting        runs a task, and makes its result for Orbit
+django_results   lets django-celery-results wait until MySQL is available again
 """

@@ -1,6 +1,8 @@
-"""Let django-celery-results wait for MySQL in a running task. `result_backend_always_retry` does not cover that.
+"""Make the backend of django-celery-results retry its queries during an outage of MySQL, while a task runs.
 
-The backend has no hook for this, so its methods are wrapped, in the instance that the task uses.
+Otherwise, a task whose work is done would fail when it stores its state. Celery's `result_backend_always_retry` does
+not cover that, and the backend has no hook for it. So the worker calls `retry_during_outages`, which wraps the methods
+of the instance that the task uses. `receiver.outbox.outages` has the retry loop.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ _MIN_CHARACTERS_TO_MEASURE: Final = 64 * 1024
 
 
 class _RetryableCall:
-    """One call of a method that is safe to repeat."""
+    """One call of a backend's method that is safe to repeat."""
 
     def __init__(self, function: Callable[[], object], connection: Any) -> None:
         self._function, self._connection = function, connection
@@ -32,7 +34,7 @@ class _RetryableCall:
             return self._function()
 
     def prepare_retry(self, error: Exception) -> bool:
-        """Return whether to wait. Django never replaces a broken connection by itself, so this closes it."""
+        """Return whether to retry. If so, close the connection, as Django never replaces a broken one."""
         from django.db import Error
 
         if not (isinstance(error, Error) and is_outage(error)):
@@ -49,7 +51,7 @@ class _RetryableCall:
 
 
 class _ApplyChordCall(_RetryableCall):
-    """It inserts the chord's counter."""
+    """A call of `apply_chord`, which inserts the chord's counter. A retry may find that the row is already there."""
 
     def run(self) -> object:
         from django.db import IntegrityError
@@ -63,7 +65,10 @@ class _ApplyChordCall(_RetryableCall):
 
 
 class _ChordPartReturnCall(_RetryableCall):
-    """It lowers the chord's counter, so a repetition after a lost answer to its COMMIT could count a member twice."""
+    """A call of `on_chord_part_return`, which decrements the chord's counter.
+
+    It is not retried if its COMMIT may have succeeded, because that could count a task of the header twice.
+    """
 
     _may_have_committed = False
 

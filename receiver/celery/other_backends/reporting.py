@@ -1,4 +1,8 @@
-"""Report a task whose state and next steps Celery has already written."""
+"""Run a Celery task whose app does not use our result backend, and make the result that the worker reports to Orbit.
+
+Celery itself writes such a task's state and sends its next steps while it runs. So unlike with our backend, the result
+carries no collected outcome, and is normally just the task's return value.
+"""
 
 from __future__ import annotations
 

@@ -1,18 +1,18 @@
-"""What `.delay()` and `.revoke()` do, in a web process or in a running task.
+"""What `.delay()` and `.revoke()` do, in a web process or in a running task: they write rows into the outbox table.
 
-writing         finds the transaction for a message
-joining         names the session or connection that tasks commit with
-blocks          finds the block of `joining` that a sender is in
+writing         finds the transaction for a message, and writes it; start here
+joining         the public `joining(session)`, which makes tasks commit with a session of SQLAlchemy
+blocks          tracks which `with joining(...)` block the caller is in
 deferred        keeps a task until its session can write it
 pools           keeps senders from waiting for kombu's pools
 sessions        writes with the session or connection of `joining`
-alone           reads and writes on connections of our own
-collecting      collects what follows from a task's end, with our result backend
+own_connection  reads and writes outside of the caller's transaction
+collecting      collects the states and messages of a finished task, so that they commit with its result
 revoking        writes revocations
-transactional   the option with which a task commits at once
-outages         lets a running task and beat wait for MySQL
-uncommitted     warns of a task that `joining` has lost
+transactional   the option `transactional=False`, with which a task commits at once
+outages         lets a running task and beat wait until MySQL is available again
+uncommitted     warns of a task that is lost because its session was closed without a commit
 misspelt        finds the options that were meant for us, but are misspelt
-own_queues      what to use for a kombu queue of the application's own
-refused         what only a broker or Celery's own worker can do, and what to use instead, also in tests
+own_queues      the advice for an application that uses a kombu queue of its own
+unsupported     the errors for what only a broker or Celery's own worker can do
 """

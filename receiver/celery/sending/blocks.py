@@ -1,4 +1,8 @@
-"""Find the block of `joining` that a sender is in. No I/O, and no import of SQLAlchemy."""
+"""Track which `with joining(session):` block the caller is in. No I/O, and no import of SQLAlchemy.
+
+Celery tasks that are sent inside such a block commit with that session. `joining` keeps a `Block` in a context
+variable, and `writing` calls `current_block` for each task, to find the session that must write it.
+"""
 
 from __future__ import annotations
 
@@ -13,33 +17,37 @@ from receiver.receipts.deferred_tasks import is_deferring_tasks
 
 @dataclass(slots=True)
 class BlockExit:
-    """How a block has ended."""
+    """Whether a block has ended with an exception. It is a separate object, so that `SentTask` can share it."""
 
     has_raised: bool = False
 
 
 @dataclass(slots=True)
 class Block:
-    """One use of `joining`. A background task has a copy of the context, in which the block outlives its end."""
+    """One `with joining(...)` block. A background task has a copy of the context, and so can see one that has ended."""
 
     find_session: Callable[[], Any] | None
     """Returns the session or connection of the caller. It is None once the block has ended."""
     outer: Block | None
     is_inside_once: bool = field(default_factory=is_deferring_tasks)
+    """Whether the block began inside a function with `@once(session=...)`, which holds tasks back until its commit."""
     has_sent: bool = False
     has_committed: bool = False
     has_warned_of_eager: bool = False
     block_exit: BlockExit = field(default_factory=BlockExit)
     cancelled_in_thread: int | None = None
-    """The thread of the event loop, if the block was cancelled. It has then only ended for that thread."""
+    """The id of the event loop's thread if the block was cancelled. It has then only ended for that thread."""
 
     def has_transaction(self) -> bool:
-        """Whether the session or connection has begun a transaction. A stand-in for one may not be able to tell."""
+        """Whether the session or connection has begun a transaction. False for a proxy or mock that cannot tell."""
         joined = self.find_session() if self.find_session else None
         return joined is not None and hasattr(joined, "in_transaction") and bool(joined.in_transaction())
 
     def end(self, *, has_raised: bool, is_cancelled: bool) -> None:
-        """A cancellation does not stop the thread of a plain view, whose tasks must not commit without its rows."""
+        """End the block. After a cancellation, it stays open for other threads.
+
+        A cancellation does not stop the thread of a sync view, whose tasks must not commit without its rows.
+        """
         self.block_exit.has_raised = has_raised
         if is_cancelled:
             self.cancelled_in_thread = get_ident()
@@ -49,7 +57,11 @@ class Block:
 
 
 class SentTask:
-    """What the warning for a lost task needs. A pooled connection keeps this, so it must not refer to the session."""
+    """A task that was sent in a block, with what `uncommitted` needs to warn if it is never committed.
+
+    A pooled connection keeps this, so it must not refer to the session. `follows_commit` says that the session had
+    already committed once in the block.
+    """
 
     def __init__(self, name: str, block: Block, follows_commit: bool) -> None:
         self.name, self.block_exit, self.follows_commit = name, block.block_exit, follows_commit
@@ -59,7 +71,7 @@ INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block",
 
 
 def current_block() -> Block | None:
-    """Return the innermost block that has not ended. `once(session=...)` hides the blocks around it."""
+    """Return the innermost block that has not ended. Inside `@once(session=...)`, the blocks around it do not count."""
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in_thread == get_ident()):
         block = block.outer

@@ -1,10 +1,13 @@
-"""Collect what follows from a running task's end, instead of writing it. No I/O.
+"""Collect what Celery writes when a task finishes, so that all of it can commit in one transaction. No I/O.
 
-Celery's tracer decides what follows, and tells the transport and the result backend. With our backend, both put it
-here, and `reporting` makes it a part of the task's result. A message follows from the end
+Celery's tracer stores a task's state and sends its next steps in separate writes, and a crash can fall between them.
+With our result backend, the backend and the transport add them to an `OutcomeCollector` instead. The worker then puts
+this *outcome* into the task's result, and the transaction that stores the result writes it; see `receiver.flows`.
 
-- if the task's own message has foretold it: the next step, a link or an errback;
-- if it is the task's retry or replacement;
+A message belongs to the outcome
+
+- if it is a step that the task's own message names: the next task of its chain, a callback or an errback;
+- if it is the task's *successor*, which is its retry or its replacement;
 - or if a hook sends it once the task has ended, outside of a transaction. It may expect to find the task's state.
 """
 
@@ -32,9 +35,9 @@ OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
 
 @dataclass(slots=True)
 class CollectedTask:
-    """A task that follows. If it is blocked until a chord's members have ended, `chord` is the id of their group.
+    """A task to send with the outcome. If it must wait for a chord's header, `chord` and `size` describe that group.
 
-    Its `rows` are made when it is sent, so that the sender gets the error for a task that Orbit would refuse.
+    Its `rows` are made when Celery publishes it, so that the sender gets the error for a task that Orbit would refuse.
     """
 
     task: Submission
@@ -46,9 +49,10 @@ class CollectedTask:
 
 @dataclass(slots=True)
 class OutcomeCollector:
-    """The end of one run. `task_id` is Orbit's, and `celery_id` that of the task whose end it is.
+    """The outcome of one run of a task. `task_id` is the id in Orbit, and `celery_id` is the id in Celery.
 
-    An end is `secondhand` if it is only announced, and `at` is then the time of the result that it is about.
+    An outcome is `secondhand` if it does not come from the task's own run, but is reported afterwards, as for a
+    cancellation. `at` is then the time of the result that it reports.
     """
 
     task_id: str
@@ -56,20 +60,27 @@ class OutcomeCollector:
     secondhand: bool = False
     at: datetime | None = None
     is_retry: bool = False
-    """While a person's retry runs, they can decide that its task has succeeded. Its failure must not undo that."""
+    """Whether an operator has retried the task. While it runs, they can still resolve the original as succeeded, and
+    a failure of the retry must not undo that."""
     has_ended: bool = False
+    """Whether Celery has begun to mark the task as finished. Its hooks run after that."""
     has_succeeded: bool = False
     has_failed: bool = False
     error: BaseException | None = None
     """The exception with which the task has failed."""
     is_over: bool = False
-    """A thread that the task has started can outlive it, and what it sends has nothing to do with the end."""
+    """Whether `collect_into` has ended. A thread that the task has started can outlive it, and is not collected
+    then."""
     states: dict[str, BackendState] = field(default_factory=dict)
+    """The rows for the result backend, by the stored id of their task."""
     members: list[MemberReport] = field(default_factory=list)
+    """The reports that tasks of a chord's header have finished."""
     sent: list[CollectedTask] = field(default_factory=list)
     closed: list[str] = field(default_factory=list)
+    """The ids of the chords whose bodies this run has sent."""
     unsent_callback_ids: frozenset[str] = frozenset()
-    """The ids of a failed chord's callback. Celery revokes those of a group, which would outlast the chord's repair."""
+    """The task ids in the body of a failed chord. If that is a group, Celery revokes them. Those revocations are
+    dropped, because they would still apply after an operator has repaired the chord."""
     began: float = field(default_factory=lease_clock.now)
 
     @property
@@ -79,15 +90,15 @@ class OutcomeCollector:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing follows."""
+        """Whether there is nothing to write."""
         return not (self.states or self.members or self.sent or self.closed)
 
     def note_end(self, celery_id: str, *, failed: bool = False) -> None:
-        """Learn that Celery marks the end of a task, which may be another one that this task has called eagerly.
+        """Note that Celery marks a task as finished. Ignore another task, which this one may have called eagerly.
 
-        The tracer sends the next steps before it stores a success, and can still fail the task then, as for its value.
-        That takes back all but a retry or a replacement, so that a task has one end. A hook that marks the failure
-        again takes nothing back.
+        The tracer sends the next steps before it stores a success, and can still fail the task then, as for a value
+        that cannot be serialized. So a failure drops all that was collected, except for a retry or a replacement, and
+        the task has only one outcome. A hook that marks the failure again drops nothing.
         """
         if celery_id != self.celery_id:
             return
@@ -105,7 +116,7 @@ class OutcomeCollector:
         self.sent.append(CollectedTask(task, rows, is_successor, chord))
 
     def set_size(self, chord: str, size: int) -> None:
-        """Complete a chord that was added. Its members are added after it, so the search begins at the end."""
+        """Set the size of a chord that was added. Only its header follows it, so the search runs backwards."""
         for task in reversed(self.sent):
             if task.chord == chord:
                 task.size = size
@@ -117,7 +128,7 @@ _CURRENT: Final[ContextVar[OutcomeCollector | None]] = ContextVar("receiver_cele
 
 @contextmanager
 def collect_into(collector: OutcomeCollector) -> Iterator[OutcomeCollector]:
-    """Collect the end of the task that runs in this block."""
+    """Collect the outcome of the task that runs in this block."""
     token = _CURRENT.set(collector)
     try:
         yield collector
@@ -133,7 +144,7 @@ def current_collector() -> OutcomeCollector | None:
 
 
 def collector_if_task_ended() -> OutcomeCollector | None:
-    """Return the collector of the running task once Celery has begun to mark its end."""
+    """Return the collector of the running task, but only once Celery has begun to mark the task as finished."""
     collector = current_collector()
     return collector if collector is not None and collector.has_ended else None
 

@@ -1,13 +1,14 @@
-"""Decide when a task in `joining` is written, by following the events of its session.
+"""Decide when a task that is sent inside `with joining(session):` is written to the outbox table.
 
-- A blocking session or connection writes it at once, in its transaction.
-- An async session keeps it until `before_commit`, because `.delay()` cannot await. Listeners run in SQLAlchemy's
-  greenlet, in which a statement lets the event loop go on.
-- In `after_commit` and `after_rollback`, a session refuses statements. The task then commits by itself, or with the
-  enclosing transaction if only a savepoint has ended.
+- A sync session or connection writes it at once, in its transaction.
+- An async session keeps it until the event `before_commit`, because `.delay()` cannot await. Listeners run in
+  SQLAlchemy's greenlet, in which a statement does not block the event loop.
+- In listeners of `after_commit` and `after_rollback`, a session refuses statements. A task that they send commits by
+  itself, or with the enclosing transaction if only a savepoint has ended.
 
-A depth is a number of open savepoints. Nothing here keeps a session or a connection alive, so that a session which
-the application drops still frees its connection.
+For this, `listen` subscribes to the events of all sessions. A *depth* is a number of open savepoints, and decides which
+tasks the rollback of a savepoint drops. Nothing here keeps a session or a connection alive, so that a session which the
+application drops still frees its connection.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 
 @dataclass(slots=True)
 class _DeferredTask:
+    """The arguments of `send`, with the depths at which the task was sent and at which it was written."""
+
     row: dict[str, Any] | None
     before: Sequence[CompanionWrite]
     task: blocks.SentTask | None
@@ -64,6 +67,7 @@ class _TransactionState:
         self.is_savepoint_ending = False
         self.is_writing = False
         self.failed_depth: int | None = None
+        """The depth at which a write has failed, until that is rolled back."""
 
     def release(self, depth: int) -> None:
         """Pass the tasks of a savepoint on to the transaction around it."""
@@ -93,7 +97,10 @@ _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = W
 def send(
     session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
-    """Write a row and the statements before it, or keep them for the commit. Raises what the session raises."""
+    """Write the statements in `before` and a task's outbox `row`, or keep them for the commit.
+
+    `task` is only for the warning if it is never committed. Raises what the session raises.
+    """
     if isinstance(session, AsyncSession):
         _defer(session.sync_session, row, before, task)
     elif (
@@ -109,6 +116,7 @@ def send(
 
 
 def _is_ending(session: Any) -> bool:
+    """Whether a session is calling the listeners for a commit or a rollback, and so refuses statements."""
     # A proxy of a session passes `isinstance`, but may allow no weak reference.
     state = _BY_SESSION.get(session) if issubclass(type(session), Session) else None
     return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
@@ -117,6 +125,7 @@ def _is_ending(session: Any) -> bool:
 def _defer(
     session: Session, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
+    """Keep a task for the next commit, or write it now if the caller is a listener for which that is too late."""
     state = _state_of(session)
     if state.ended_by is getcurrent():
         sessions.commit_after_transaction(session, state.connections, [(row, before)])
@@ -132,7 +141,10 @@ def _defer(
 
 
 def _write_waiting(session: Session, state: _TransactionState) -> None:
-    """After an error or a cancellation, nobody knows what is written, so the transaction can only be rolled back."""
+    """Write the tasks that wait, in the session's transaction.
+
+    After an error or a cancellation, nobody knows what is written, so the transaction can only be rolled back.
+    """
     if state.failed_depth is not None:
         raise PendingRollbackError("a task of joining() could not be written in this transaction: call rollback()")
     if state.is_writing:  # our statement has caused a flush, whose listener sends a task
@@ -198,7 +210,7 @@ def _after_begin(session: Session, _transaction: SessionTransaction, connection:
 
 
 def _before_commit(session: Session) -> None:
-    """This event does not say whether a savepoint commits or all of the transaction, so it writes every task."""
+    """Write every task that waits. This event does not say whether a savepoint commits, or the whole transaction."""
     state = _state_of(session)
     state.committer = getcurrent()
     _write_waiting(session, state)
@@ -226,7 +238,7 @@ def _after_rollback(session: Session) -> None:
 
 
 def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
-    """This also follows a flush, and it is the only event of `close()`."""
+    """Commit late tasks, and warn of lost ones. This event also follows a flush, and is the only one of `close()`."""
     if (state := _BY_SESSION.get(session)) is None:
         return
     try:
@@ -243,7 +255,10 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
 
 
 def _on_error(context: ExceptionContext) -> None:
-    """After a deadlock, MySQL has rolled back the rows, but SQLAlchemy lets the application go on and commit."""
+    """Drop a transaction's tasks after a deadlock.
+
+    MySQL has then rolled back the application's rows, but SQLAlchemy lets the application go on and commit.
+    """
     if context.connection is None or context.original_exception.args[:1] != (_ER_LOCK_DEADLOCK,):
         return
     if (reference := _BY_CONNECTION.get(context.connection)) and (state := reference()) and state.ended_by is None:

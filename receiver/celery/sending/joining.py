@@ -1,4 +1,8 @@
-"""`joining`, which names the session or connection of SQLAlchemy that tasks commit with."""
+"""The public `joining(session)`, which makes Celery tasks commit or roll back with a transaction of SQLAlchemy.
+
+Inside `with joining(session):`, `.delay()` writes its task into the outbox table through that session. This module only
+opens and ends the block. `blocks` keeps it in a context variable, and `deferred` writes the tasks.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,10 @@ def joining(session: Session | Connection | AsyncSession | scoped_session[Any] |
 
 
 class _Joining:
-    """A decorator from `contextmanager` would end the block of an async function before that function runs."""
+    """The context manager and decorator that `joining` returns.
+
+    A decorator from `contextmanager` would end the block of an async function before that function runs.
+    """
 
     def __init__(self, session: Any) -> None:
         self._session = session
@@ -80,6 +87,7 @@ class _Joining:
 
 
 def _make_session_finder(session: Any) -> Callable[[], Any]:
+    """Return a function that gives the session to write with. For a scoped session, that depends on the caller."""
     can_defer = isinstance(session, AsyncSession | async_scoped_session) and CURRENT_CALL.get() is None
     if inspect.iscoroutinefunction(session.execute) and not can_defer:
         raise TypeError(_USE_RUN_SYNC)
@@ -89,7 +97,10 @@ def _make_session_finder(session: Any) -> Callable[[], Any]:
 
 
 def _session_in_scope(scoped: async_scoped_session[AsyncSession], block_session: AsyncSession) -> AsyncSession:
-    """A thread or a child task that has no session uses that of the block, because nobody would commit a new one."""
+    """Return the caller's own session, or else the one with which the block began.
+
+    A thread or a child task that has no session uses that of the block, because nobody would commit a new one.
+    """
     with suppress(RuntimeError):  # the usual scope is `current_task`, which raises this in a thread
         if scoped.registry.has():
             return scoped()

@@ -1,4 +1,9 @@
-"""Find the options that were meant for us, but have no effect. Celery accepts any name for an option or a setting."""
+"""Warn of options that were meant for us but have no effect, such as `exactly_onse=True` on a Celery task.
+
+Celery accepts any name for an option or a setting, so such a mistake would go unnoticed. `find_ignored_options` runs
+with the checks at startup, and `warn_of_call_options` whenever a task is sent. An `Ignored` is one warning with its
+advice.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,10 @@ _standard_log: Final = getLogger("receiver.celery")  # a sender has the applicat
 
 
 def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[IgnoredSetting]:
-    """Check an app's tasks, schedule and settings. `checked` has the names in the environment and Django's settings."""
+    """Yield the warnings for an app's tasks, schedule and settings.
+
+    `checked` has the names in the environment and in Django's settings, which the caller has checked itself.
+    """
     for name, task in sorted(celery.tasks.items()):
         attributes = _attributes_of(task)
         yield from _find_misspellings(f"task {name}", attributes, _TASK_OPTIONS)
@@ -61,7 +69,10 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
 
 
 def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
-    """Report a setting of the broker that has the prefix CELERY_, which its old name lacks, but no namespace."""
+    """Return a warning if a broker's setting has the prefix CELERY_, but the app was configured without a namespace.
+
+    Celery then does not read it, because the old names of these settings lack the prefix.
+    """
     prefixed = f"CELERY_{name.upper()}"
     if celery.conf.get(prefixed) and not celery.conf.get(name):
         return IgnoredSetting(
@@ -83,14 +94,17 @@ def _warn_once(ignored: IgnoredSetting) -> None:
 
 
 def _attributes_of(task: Any) -> dict[str, object]:
-    """Read the dictionaries, so that no property of the application runs."""
+    """Return a task's attributes. They are read from the dictionaries, so that no property of the application runs."""
     return {name: value for owner in (*reversed(task.__class__.__mro__), task) for name, value in vars(owner).items()}
 
 
 def _find_misspellings(
     where: str, values: Mapping[str, object], known_options: tuple[str, ...]
 ) -> Iterator[IgnoredSetting]:
-    """All our options but the key are True or False, so a method `encrypt` is no near miss."""
+    """Yield a warning for each name in `values` that resembles one of our options.
+
+    All of them but `concurrency_key` are True or False, so a method such as `encrypt` is not reported.
+    """
     for name, value in values.items():
         intended = _cached_option_like(str(name), known_options)
         if intended and intended not in values and (isinstance(value, bool) or intended == concurrency.OPTION):

@@ -1,7 +1,8 @@
-"""Let a running task and beat wait for MySQL, where a broker would have taken their messages.
+"""Let a running Celery task, and Celery's beat, retry their writes until MySQL is available again.
 
-Otherwise, a task that ends during an outage could not send its retry or the next step of its chain, and would need a
-review. `receiver.outbox.outages` has the rule.
+A broker would have taken their messages during an outage of the database. Without the wait, a task that finishes then
+could not send its retry or the next step of its chain, and an operator would have to review it. Other senders, such as
+views, get the error at once. `receiver.outbox.outages` has the loop, and decides which errors mean an outage.
 """
 
 from __future__ import annotations
@@ -25,13 +26,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _MAX_PAUSE_PER_ATTEMPT_S: Final = 300
-"""So long do a task's time limits stand still for one try. The application's own connection may have no deadline."""
+"""For how long one attempt to write can pause a task's time limits. The application's own connection may have no
+timeout."""
 _PAUSE_LIMITS_AFTER_S: Final = 0.5
-"""So much of a first try is ordinary work, and counts. Otherwise, a task that writes in a loop would have no limit."""
+"""So much of a first attempt counts as ordinary work. Otherwise, a task that writes in a loop would have no limit."""
 
 
 def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
-    """Wait until the task must stop. A time limit that ended meanwhile would fail a task whose work is done."""
+    """Return a context in which writes wait for MySQL until the task is told to stop.
+
+    The task's time limits are paused meanwhile. If one expired, it would fail a task whose work is done.
+    """
     from orbit.sdk.runner.processes.limits import time_limits_paused  # a sender needs none of the runner
 
     def around_try(has_failed: bool) -> AbstractContextManager[None]:
@@ -41,7 +46,10 @@ def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
 
 
 def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
-    """Call a function that writes a task, or reads one. The task keeps its key, so a repetition cannot double it."""
+    """Call a function that writes or reads a task. In a running task or in beat, call it again during an outage.
+
+    The task keeps its idempotency key, so a second write cannot duplicate it.
+    """
     # Beat never sends a failed message again, so it waits without end. A signal still stops it.
     with waiting_out_outages(OutageWaiter(Event().wait)) if is_in_beat() else nullcontext():
         return retry_during_outage(partial(function, *arguments), _is_retryable)
@@ -59,5 +67,8 @@ def is_in_beat() -> bool:
 
 
 def _is_retryable(error: Exception) -> bool:
-    """A sender only gets kombu's error outside of a transaction, and the driver's or Django's is its cause."""
+    """Whether an error means an outage, and no transaction is lost with it.
+
+    A sender only gets kombu's error outside of a transaction. Its cause is the error of the driver or of Django.
+    """
     return isinstance(error, OperationalError) and error.__cause__ is not None and is_outage(error.__cause__)

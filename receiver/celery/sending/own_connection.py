@@ -1,6 +1,9 @@
-"""Read and write on connections of our own, whatever transaction the caller has: Django's kind, or else the DSN's.
+"""Read and write on a separate connection, independently of any transaction that the caller has open.
 
-The modules for that are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
+The result backend uses this, and so does a task that must commit at once. The connections come from a pool of our own,
+which connects with Django's settings, or else with the DSN in the environment or in Celery's settings.
+
+Either pool is imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ _ADVICE_FOR_TESTS: Final = 'For tests without MySQL, add this line to their sett
 
 
 def get_pool() -> OwnConnections:
-    """Return the pool of this process, which by itself never waits for the end of an outage. Raises SettingsError."""
+    """Return the pool of this process. Its methods do not wait during an outage of MySQL. Raises SettingsError."""
     if is_django_app_configured():
         from receiver.django.sending import DjangoConnections
 
@@ -37,7 +40,10 @@ def get_pool() -> OwnConnections:
 
 
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
-    """Commit statements, and a task's row if there is one. Raises kombu's OperationalError, and Django's errors."""
+    """Execute the statements in `before`, insert a task's `row` into the outbox if there is one, and commit.
+
+    Raises kombu's OperationalError, and Django's errors.
+    """
     # In an empty context, because a result function may not write through another connection, and this one is meant.
     with _explain_missing_database() if row is None else nullcontext():
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
@@ -51,7 +57,7 @@ def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
 
 @contextmanager
 def _explain_missing_database() -> Iterator[None]:
-    """Raise ImproperlyConfigured if there is no MySQL, as in tests that have only changed the transport."""
+    """Raise ImproperlyConfigured if the result backend has no MySQL, as in tests that only change the transport."""
     if is_django_app_configured():
         from django.db import connections
 

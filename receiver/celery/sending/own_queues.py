@@ -1,8 +1,11 @@
-"""What to tell an application that uses a connection of its Celery app for a kombu queue of its own.
+"""Word the advice for an application that uses a connection of its Celery app for a kombu queue of its own.
 
-Such a queue cannot be passed on to the broker. A declaration or a count only has a queue's name, and any name can be
-that of a queue of tasks. If only messages were passed on, the broker would drop those whose queue it has not heard of,
-and a consumer that waits for a count above 0 would never start.
+Our transport only takes tasks, and raises an error for such a queue. The advice in that error is to connect to the real
+broker explicitly.
+
+The transport cannot forward such a queue to the broker by itself. A declaration or a count only has a queue's name, and
+any name can be that of a queue of tasks. If only messages were forwarded, the broker would drop those whose queue was
+never declared, and a consumer that waits for a count above 0 would never start.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from receiver.celery.apps import celery_apps
 
 
 def advice(celery: Any) -> str:
-    """Return the lines to write. They only have the scheme of `broker_url`, because the rest can be a secret."""
+    """Return the advice with the code to write. Of `broker_url` it only has the scheme, as the rest can be secret."""
     url = celery.conf.broker_write_url or ""
     scheme, separator, _ = (url if isinstance(url, str) else url[0]).partition("://")
     connection = f'app.connection_for_write(transport="{scheme if separator else "amqp"}")'

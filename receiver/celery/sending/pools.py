@@ -1,8 +1,11 @@
-"""Let kombu's pools of producers and connections grow for our transport, so that no sender waits for them.
+"""Patch kombu's pools of producers and connections, so that they grow for our transport instead of blocking.
 
-A sender holds a producer while it waits for SQLAlchemy's pool, for a row's lock or for the event loop. Whoever has that
-may need a producer next. Ours have no socket, so their limit protects nothing. The setting `broker_pool_limit` would
-also lift it for the real brokers of this process, and make a new channel for each task.
+A limit could cause a deadlock. A sender holds a producer while it waits for SQLAlchemy's pool, for a row's lock or for
+the event loop, and whoever has that may need a producer next. Our producers have no socket, so the limit protects
+nothing.
+
+The setting `broker_pool_limit` cannot replace this patch. It would also lift the limit for the real brokers of this
+process, and make a new channel for each task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Celery's commands that revoke tasks. They become rows, and commit with their caller as a task does."""
+"""Carry out Celery's remote control commands that revoke tasks, by writing rows instead of broadcasting.
+
+The rows commit with the caller's transaction, as a task does, and workers check them before they run a task. Each has a
+*target*, which is a task id or a stamped header. With the rows goes a *notice*: an internal task that lets a worker
+store the state REVOKED in the result backend once the revocation is committed.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +29,9 @@ from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert
 COMMANDS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 
 NOTICE_VERSION: Final = "revocation"
-"""This version of `ANNOUNCE` lets a worker of any queue tell the result backend, once the revocation is committed."""
+"""Notices have the handler `ANNOUNCE_HANDLER` with this version, which the workers of all queues ask for."""
 NOTICE_IDS_FIELD: Final = "revoked"
+"""The field of a notice's payload that lists the revoked task ids."""
 
 _NOTICE_OPTIONS: Final[Options] = exactly_once.DEFAULT_OPTIONS | {
     "version": NOTICE_VERSION,
@@ -61,7 +67,7 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
 
 
 def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
-    """Return all that can revoke the message with these headers."""
+    """Return every target whose revocation would apply to the message with these headers."""
     stamps = headers.get("stamps")
     # The worker's parser can keep a number as its text.
     by_stamp = _targets_for_stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
@@ -69,7 +75,10 @@ def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
 
 
 def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
-    """Run Celery's own command, whose newer versions store REVOKED at once. Older ones wait until the task is due."""
+    """Run a notice in a worker: call Celery's own command `revoke` for the tasks that have not finished.
+
+    Its newer versions store REVOKED at once. With older ones, that happens when the task is due.
+    """
     from celery.worker import control, state  # a sender needs none of the worker
 
     if isinstance(celery.backend, DisabledBackend):
@@ -81,6 +90,7 @@ def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
 
 
 def _with_terminations(targets: list[Target]) -> list[Target]:
+    """Add to each target its counterpart for `terminate=True`, which also stops a task that is running."""
     return [*targets, *(Target(_TERMINATING_KINDS[revoked.kind], revoked.text) for revoked in targets)]
 
 
@@ -92,7 +102,7 @@ def _signal_name(name_or_number: str | int) -> str:
 
 
 def _as_mapping(headers: Mapping[str, Any] | list[str]) -> Mapping[str, Any]:
-    """Celery's command line gives a list of `name=value`."""
+    """Return stamped headers as a mapping. Celery's command line gives a list of `name=value`."""
     return dict(header.split("=", 1) for header in headers) if isinstance(headers, list) else headers
 
 

@@ -1,4 +1,8 @@
-"""Write a task with the session or connection of `joining`, into the outbox that `receiver.outbox.tenants` chooses."""
+"""Insert a Celery task into the outbox table through the application's session or connection of SQLAlchemy.
+
+This is the last step for a task that is sent inside `with joining(session):` or `@once(session=...)`. The connection
+may have changed to a tenant's database with `USE`. `receiver.outbox.tenants` says whose outbox gets the task then.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,10 @@ def commit_after_transaction(
 
 
 class _ConnectionExecutor:
-    """Executes where a session would. A second session would call the application's listeners again."""
+    """Has the `execute` of a session, but runs each statement directly on the connection that the session would use.
+
+    A second session would call the application's listeners again.
+    """
 
     def __init__(self, session: Session, connections: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
         self._session, self._connections, self._stack = session, connections, stack
@@ -95,7 +102,10 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
 
 
 def _configured_database(*, needed: bool) -> str | None:
-    """A process that only sends with `joining` need not have the workers' DSN, or be allowed to read its file."""
+    """Return the name of the workers' database. If it is unknown, return None, or raise SettingsError if `needed`.
+
+    A process that only sends with `joining` need not have the workers' DSN, or be allowed to read its file.
+    """
     try:
         return _database_in(Environment(database_variables()).secret(DSN_VARIABLE))
     except ValueError as error:

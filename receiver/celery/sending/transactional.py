@@ -1,4 +1,8 @@
-"""The option `transactional=False`, with which a task commits at once, and the tasks that need it. No I/O."""
+"""Read the option `transactional`, which says whether a Celery task commits with its sender's transaction. No I/O.
+
+By default it does, so a rollback drops the task. With `transactional=False`, it commits at once, as with a broker. The
+tasks of plugins that take a lock when they are sent need that, and `find_lock_warnings` finds them.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,10 @@ def is_transactional(celery: Any, name: str, call_option: object = None) -> bool
 
 
 def is_transactional_send(callback: object) -> bool:
-    """Whether a callback is a partial of a task's `delay` or `apply_async`, and that task joins its transaction."""
+    """Whether a callback of Django's `on_commit` only sends a transactional task, as that of `delay_on_commit` does.
+
+    Such a callback is a partial of the task's `delay` or `apply_async`.
+    """
     if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
         return False
     if callback.func not in (task.delay, task.apply_async) or task.app not in celery_apps():
@@ -45,7 +52,7 @@ def is_transactional_send(callback: object) -> bool:
 
 
 def find_lock_warnings(celery: Any) -> Iterator[tuple[str, str]]:
-    """Yield the tasks whose lock would outlast a rollback, with what to do. Raises InvalidConfiguration."""
+    """Yield a problem and its advice if any task's lock would outlast a rollback. Raises InvalidConfiguration."""
     if names := sorted(
         name for name, task in celery.tasks.items() if is_transactional(celery, name) and _takes_lock_when_sent(task)
     ):

@@ -1,4 +1,8 @@
-"""Warn if a task was written in `joining`, and its session or connection closes without a commit or a rollback.
+"""Warn when a Celery task is lost because its session or connection was closed without a commit or a rollback.
+
+A task that is sent inside `with joining(session):` is a row in that session's transaction, so `close()` drops it
+silently. `deferred` calls `watch` for each task that it writes, and the listeners here follow the transaction to its
+end. An explicit rollback is intended, and gets no warning.
 
 SQLAlchemy sends the event `rollback` for `close()` too. Only the events that follow it tell the two apart.
 """
@@ -34,10 +38,10 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 
 
 def warn_of(tasks: Iterable[SentTask]) -> None:
-    """Name the tasks that a close has dropped.
+    """Log the names of the tasks that `close()` has dropped.
 
-    After an exception, the rollback is what the application wants. But a task that was sent after a commit may belong
-    to the rows of that commit.
+    After an exception, the rollback is what the application wants, so nothing is logged. But a task that was sent after
+    a commit may belong to the rows of that commit, and is always named.
     """
     is_raising = sys.exception() is not None
     if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.block_exit.has_raised)}:
@@ -109,7 +113,7 @@ def _after_transaction(session: Session, transaction: SessionTransaction) -> Non
 
 @event.listens_for(Pool, "reset")
 def _on_return_to_pool(_driver: object, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
-    """The transaction was ended by `Connection.close()`, or it is still open because the connection is garbage."""
+    """Warn if `Connection.close()` has ended the transaction, or if it is open and the connection is garbage."""
     tasks = entry.info.pop(_INFO_KEY, None) if entry else None
     if tasks and (state.transaction_was_reset or not tasks.rolled_back):
         tasks.warn()

@@ -1,6 +1,7 @@
-"""What only a broker or Celery's own worker can do, and what to use instead, also in tests.
+"""The errors for features that need a real broker or Celery's own worker. Each says what to use instead.
 
-The sender of such a command gets the error. Most commands ask for no reply, so a worker's refusal would go unnoticed.
+The transport raises NotOffered for them in the process that sends. Most remote control commands ask for no reply, so a
+worker's refusal would go unnoticed. Tests that expect a broker in memory get advice from here too.
 """
 
 from collections.abc import Iterator
@@ -44,17 +45,20 @@ _ADVICE_BY_COMMAND: Final = {
 
 
 class NotOffered(NotImplementedError, OSError):
-    """Only a broker can do this; the message says what to use. Applications catch OSError for a broker that is away."""
+    """Only a broker can do this; the message says what to use instead.
+
+    It is an OSError, because that is what applications catch for a broker that is unavailable.
+    """
 
 
 def check_command_supported(method: str) -> None:
-    """Raise NotOffered for a command that cannot work here."""
+    """Raise NotOffered for a remote control command that cannot work here."""
     if method in _ADVICE_BY_COMMAND:
         raise NotOffered(as_typed(f"the outbox does not offer the command {method}: {_ADVICE_BY_COMMAND[method]}"))
 
 
 class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
-    """What the transport implements."""
+    """The value of `Transport.implements`, which stops Celery's own worker from starting with our transport."""
 
     @property
     def asynchronous(self) -> bool:
@@ -69,10 +73,10 @@ class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
 
 @contextmanager
 def add_test_advice_to_errors(celery: Any) -> Iterator[None]:
-    """Add the advice to an error of sending, such as that of a test which may not use the database.
+    """If `broker_url` is `memory://`, add a note to an error of sending, which says how tests can do without MySQL.
 
-    `broker_transport` overrides `broker_url`, so `memory://` alone has no effect. Changing to memory for that address
-    would lose the tasks of a project that has it in production, where the address is not used.
+    `broker_transport` overrides `broker_url`, so `memory://` alone has no effect. We cannot switch to memory for that
+    address, because a project may have it in production, where the address is not used, and would lose its tasks.
     """
     try:
         yield

@@ -1,4 +1,13 @@
-"""Write a task in the transaction that its sender has open, or else commit it at once.
+"""Write a Celery task into the outbox table, in the transaction that its sender has open, or else commit it at once.
+
+The transport calls `publish` for each message. A message that belongs to the outcome of the running task is not written
+here, but collected; see `collecting`. For all others, `write_row` takes the first of these that the caller has:
+
+1. the session of a `with joining(session):` block;
+2. the transaction of a function with `@once(session=...)`;
+3. Django's connection;
+4. the transaction of a result function, which the receiver calls while it stores a task's result;
+5. a separate connection of our own, which commits at once.
 
 The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
 """
@@ -33,6 +42,7 @@ if TYPE_CHECKING:
 _DEFERRED_SUCCESSORS: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
+"""Inside `defer_successors`: the headers of the running task, and the tasks that are kept back."""
 _CAPTURED_WRITES: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
     "receiver_celery_kept", default=None
 )
@@ -43,9 +53,9 @@ _BLOCKS_LOOP_MESSAGE: Final = (
 
 @contextmanager
 def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
-    """Keep the retry or the replacement of a running task until the block ends, and then commit it.
+    """Keep back the *successors* of a running task, which are its retry or replacement, and write them after the block.
 
-    Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
+    Celery sends one, and then raises an exception. That would roll it back if it had joined the task's transaction.
     """
     successors: list[Submission] = []
     token = _DEFERRED_SUCCESSORS.set((headers, successors))
@@ -59,7 +69,10 @@ def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission
 
 @contextmanager
 def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]]]:
-    """Write no task in this block, whatever its option `transactional` says. Yield the arguments of `write_row`."""
+    """Write no task in this block, whatever its option `transactional` says. Yield the arguments for `write_row`.
+
+    Beat uses this to commit its tasks together with the state of its schedule.
+    """
     captured: list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] = []
     token = _CAPTURED_WRITES.set(captured)
     try:
@@ -85,7 +98,7 @@ def publish(celery: Any, message: Message) -> None:
 
 
 def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> OutcomeCollector | None:
-    """Return the collector if a message follows from the running task's end. `collecting` has the rule."""
+    """Return the running task's collector if a message belongs to its outcome. `collecting` has the rule."""
     if (collector := collecting.current_collector()) is None:
         return None
     is_from_hook = collector.has_ended and transactional and not _has_transaction()
@@ -103,7 +116,7 @@ def _has_transaction() -> bool:
 
 
 def send(headers: Mapping[str, Any], task: Submission) -> None:
-    """Write the task of a message, unless it is a successor of the running task."""
+    """Write the task of a message, or keep it for the end of `defer_successors`."""
     if (successors := _successor_list_for(headers)) is not None:
         successors.append(task)
     else:
@@ -111,7 +124,7 @@ def send(headers: Mapping[str, Any], task: Submission) -> None:
 
 
 def _successor_list_for(headers: Mapping[str, Any]) -> list[Submission] | None:
-    """Return the list that holds a message back if it is the retry or the replacement of the running task."""
+    """Return the list of `defer_successors` if a message is the running task's retry or replacement, or else None."""
     running_headers, successors = _DEFERRED_SUCCESSORS.get() or (None, [])
     return successors if running_headers and is_successor(headers, running_headers) else None
 
@@ -139,7 +152,10 @@ def configured_queue() -> str:
 
 
 def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
-    """Return the task's row for the outbox, and the statements that store its message if that is large."""
+    """Return the task's row for the outbox, and the statements that store its message if that is large.
+
+    `by_reference` stores the message like a large one, whatever its size.
+    """
     make_row: Callable[..., dict[str, Any]] = build_row
     if blocks.current_block() is None and is_django_app_configured():
         from receiver.django.outbox import build_project_row as make_row
@@ -162,7 +178,7 @@ def write(task: Submission, *, before: Sequence[CompanionWrite] = ()) -> None:
 def write_row(
     row: dict[str, Any] | None, before: Sequence[CompanionWrite], *, transactional: bool = True, name: str | None = None
 ) -> None:
-    """Like `write`, for a row of `build_rows` or for statements alone. A warning for a lost task has its `name`."""
+    """Like `write`, for a row of `build_rows` or for statements alone. `name` is for the warning of a lost task."""
     if (captured := _CAPTURED_WRITES.get()) is not None:
         captured.append((row, before))
         return

@@ -1,8 +1,9 @@
-"""The table `receiver_bodies`: the messages that are too large for a payload, in parts.
+"""The SQL for the table `receiver_bodies`, which has the Celery messages that are too large for a task's payload.
 
-A message has no states. Its age is `written_at` of part 0, which is far ahead while its task has yet to be written.
-Senders lock the parts in ascending order. Pruning skips locked parts, and deletes part 0 last.
+A message is split into numbered parts, one in each row, and has no states. Its age is `written_at` of part 0, which is
+far in the future while its task has yet to be written. Senders lock the parts in ascending order. Pruning skips locked
+parts, and deletes part 0 last.
 
-parts     write and read a message
-pruning   delete it
+parts     writes and reads a message
+pruning   deletes it
 """

@@ -1,4 +1,8 @@
-"""Write and read the parts of a message, with any driver."""
+"""The SQL that writes and reads a large Celery message, which is stored in numbered parts in `receiver_bodies`.
+
+A sender inserts the parts, and the worker reads them by the message's `sha256`. The statements work with any driver.
+`ahead_s` moves `written_at` into the future, which keeps pruning from a message whose task is only written later.
+"""
 
 from typing import Final
 

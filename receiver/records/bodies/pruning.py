@@ -1,4 +1,8 @@
-"""Find old messages, and delete them without waiting for a lock. The functions are safe to cancel."""
+"""The SQL with which `receiver prune` finds and deletes old rows of `receiver_bodies`.
+
+That table has the Celery messages that are too large for a task's payload, each in numbered parts. `written_at` of part
+0 is the message's age. Nothing here waits for a lock, and the functions are safe to cancel.
+"""
 
 from dataclasses import replace
 from datetime import datetime
@@ -14,7 +18,8 @@ SELECT_OLD: Final = sql(
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"
 )
-"""The row of a step names the queue of the end that has sent it, even if the step's message names none."""
+"""A page of `OldBody` rows. A message without a queue matches an outbox row of any queue, because the row of a
+canvas step has the queue of the result that has sent it, even if its message names none."""
 SELECT_PART_SIZES: Final = sql(
     "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
 )
@@ -32,7 +37,7 @@ _RESET_AGE: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6
 
 
 class OldBody(NamedTuple):
-    """A row of OLD."""
+    """A stored message, with the key of its task, and whether the outbox still has that task."""
 
     written_at: datetime
     sha256: str
@@ -41,13 +46,17 @@ class OldBody(NamedTuple):
 
 
 async def reset_age(body: OldBody, tx: Transaction) -> None:
-    """Let a message begin to age now."""
+    """Set a message's time to now, so that its retention begins. Do nothing if the message is locked."""
     if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
         await tx.execute(_RESET_AGE, {"sha256": body.sha256})
 
 
 async def delete_parts(body: OldBody, parts: list[int], tx: Transaction) -> int:
-    """Delete nothing if a replay writes the message again, or has done so. It begins with the first part."""
+    """Delete some parts of a message, and return their number.
+
+    Delete nothing if a replay is writing the message again, or has done so. A writer begins with part 0, so the lock
+    and the time of that part tell.
+    """
     wanted = {0, *parts}
     locked = dict(await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": sorted(wanted)}))
     if locked.keys() != wanted or locked[0] != body.written_at:

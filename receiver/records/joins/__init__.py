@@ -1,4 +1,7 @@
-"""The tables `receiver_joins` and `receiver_members`: what a blocked row of the outbox waits for.
+"""The SQL for the tables `receiver_joins` and `receiver_members`, which say what a blocked row of the outbox waits for.
+
+A task with `after`, or the body of a Celery chord, is blocked until other tasks have finished. Those are the *members*
+of its *join*, which counts them. A join has these states:
 
     unknown -> waiting <-> held      only with `after` does a join stay held when all members have ended
     waiting, held -> failed          only a chord
@@ -12,7 +15,7 @@ The order of locks is: joins by their ids, their members, the outbox, the revoca
 
 states     the ids and states, and the row of a join
 chords     the statements of Celery's senders and of a chord's task
-changes    lock and write them
-lookups    read them
-pruning    delete them
+changes    locks and writes joins and members
+lookups    reads them
+pruning    deletes them
 """

@@ -1,4 +1,8 @@
-"""Lock and write joins and members, in the caller's transaction. The functions are safe to cancel."""
+"""The SQL that locks and writes joins and their members, in the caller's transaction.
+
+A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
+`receiver.flows` decides what to write. The functions are safe to cancel.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from collections.abc import Collection
@@ -30,10 +34,12 @@ BEGIN_AFTER: Final = sql(
     " size = $size, succeeded = 0, failed = 0, missing = 0, state = 'waiting', changed_at = UTC_TIMESTAMP(6),"
     " blocked_at = NULL WHERE join_id = $id"
 )
+"""Starts a run of the join for a task with `after`, with no member counted yet."""
 BEGIN_CHORDS: Final = RepeatedRow(pyformat_sql(chords.BEGIN))
 NOTE_RELEASE: Final = sql(
     "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
 )
+"""Keeps the time at which a released task was first submitted, which decides whether a cancellation applies."""
 DISMISS: Final = sql(
     "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
     " WHERE join_id IN ($ids) AND state = $state"

@@ -1,7 +1,10 @@
-"""The statements with which Celery's senders write a chord's join, and with which its task reads the members. No I/O.
+"""The SQL with which a sender creates the join of a Celery chord, and with which a worker reads it. No I/O.
 
-They run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the whole key,
-and locks no gap in which a receiver must write.
+The *join* is the row that counts the tasks of the chord's header, its *members*. It belongs to a blocked row of the
+outbox, the *chord's task*, which is released when the header has finished, and then sends the chord's body.
+
+The statements run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the
+whole key, and locks no gap in which a receiver must write.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -48,7 +51,7 @@ SELECT_MEMBERS: Final = (
 
 
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
-    """Return the values of `by_payload` for a chord's task. Its members report themselves, so no check is ever due."""
+    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it is never polled."""
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
@@ -59,10 +62,13 @@ def begin(group_id: str, row: dict[str, Any]) -> CompanionWrite:
 
 
 def set_size(group_id: str, size: int) -> CompanionWrite:
-    """Return the statement for the number of members. Celery knows it before it sends the last, which so decides."""
+    """Return the statement for the number of members.
+
+    Celery knows it before it sends the last member, so the report of that member finds the size.
+    """
     return _SET_SIZE, {"join_id": chord_join_id(group_id), "size": size}
 
 
 def add_member(group_id: str, member_id: str, run: int) -> CompanionWrite:
-    """Return the statement for `add_to_chord`. It leaves the join's row alone, which results would have to wait for."""
+    """Return the statement for `add_to_chord`. It does not lock the join's row, which would make results wait."""
     return _ADD_MEMBER, {"join_id": chord_join_id(group_id), "member_id": member_id, "run": run}

@@ -1,4 +1,11 @@
-"""Read joins and members without locks: for counting, for the pages and `status`, and for what pruning must keep."""
+"""The queries that read joins and members without locks: for counting, for the dashboard and commands, and for pruning.
+
+A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits as a blocked
+row of the outbox. If its id is used again, its `run` grows, and only the members of that run count.
+
+In the SQL, `j` is a join, `m` a member, `o` a row of the outbox, and `v` a task's view, which has its last stored
+state. An empty `queue_id` means that the sender has named no queue.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final, NamedTuple
@@ -18,7 +25,7 @@ from receiver.records.outbox.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
 from receiver.records.outbox.states import RowState
 
 MEMBERS_NAMED: Final = 5
-"""At most this many members of one flow are read."""
+"""At most this many members of one join are read to be shown."""
 
 _JOIN_COLUMNS: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
 _BLOCKED_ROW_OF_JOIN: Final = (
@@ -30,16 +37,19 @@ _IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER_PREFIX)}) = '{AFTER_PREFIX}'"
 _IS_AFTER_IN_QUEUE: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
 
 PROBE_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
+"""Fails if a table is missing."""
 TABLES_EXIST: Final = sql(
     "SELECT COUNT(*) = 3 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
 )
+"""Asks the same without failing, for use inside a transaction."""
 
 BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
 BY_KEY: Final = sql(
     f"SELECT {_JOIN_COLUMNS} FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
+"""Searches only the newest joins in a state for those of some outbox rows."""
 COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STATE} LIMIT $most) AS found")
 NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
@@ -56,6 +66,7 @@ HELD_BY_FAILURE: Final = sql(
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
+"""A page of the joins with `after` that wait for the repair of a failed member."""
 
 _MEMBERS_WITH_JOINS: Final = (
     "receiver_members AS m FORCE INDEX (by_member)"
@@ -66,14 +77,17 @@ JOINS_WAITING_FOR: Final = sql(
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
     f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_IS_AFTER_IN_QUEUE}"
 )
+"""The joins with `after` that wait for any of some keys, with the state of each key's own outbox row."""
 KEYS_WAITING_FOR: Final = sql(
     f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
     f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
 )
+"""The keys of the blocked tasks that wait for one key."""
 _MEMBERS_AMONG_IDS: Final = (
     f"SELECT DISTINCT m.member_id FROM {_MEMBERS_WITH_JOINS} AND j.run = m.run WHERE m.member_id IN ($ids)"
 )
 MEMBERS_OF_AFTER: Final = sql(f"{_MEMBERS_AMONG_IDS} AND {_IS_AFTER_IN_QUEUE}")
+"""Those of some ids that are members of a join with `after`. The next query asks the same for chords."""
 MEMBERS_OF_CHORDS: Final = sql(
     f"{_MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
 )
@@ -87,6 +101,7 @@ FAILED_MEMBERS: Final = sql(
     f"SELECT member_id {_FROM_MEMBERS_OF_RUN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
 )
 ANY_ADDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
+"""Whether a member from Celery's `add_to_chord` has a state."""
 HAS_POSITION: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
 HAS_ENDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
 
@@ -100,7 +115,8 @@ OPEN_MEMBERS: Final = sql(
     f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
     f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
 )
-"""The members that have not succeeded, except for those of which nothing at all is known."""
+"""The members that have not succeeded, with what the outbox and the views say of each. Pending members for which
+those have nothing new are left out."""
 FIRST_PENDING_MEMBERS: Final = sql(
     "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -140,9 +156,10 @@ async def fetch_by_ids(rows: RowReader, ids: list[str]) -> list[Join]:
 async def fetch_by_ids_or_keys(
     rows: RowReader, ids: list[str], large_keys: list[str], *states: JoinState
 ) -> list[Join]:
-    """Like `read`, but also search the newest joins in these states for those with `large_keys`.
+    """Like `fetch_by_ids`, but also search the newest joins in these states for those with `large_keys`.
 
-    The row of a chord with a large callback only refers to its message, and so does not name its join.
+    Those are the keys of chords with a large body. Their outbox rows only refer to a message that is stored elsewhere,
+    and so do not name their joins.
     """
     joins = await fetch_by_ids(rows, ids)
     for state in states:

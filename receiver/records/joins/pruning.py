@@ -1,4 +1,7 @@
-"""Find old joins, and delete them with their members."""
+"""The SQL with which `receiver prune` finds old joins, and deletes them with their members.
+
+A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from collections.abc import Sequence
@@ -11,6 +14,7 @@ from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES
 
 _JOINS: Final = "receiver_joins AS j FORCE INDEX (PRIMARY)"
 _VERSION_COLUMNS: Final = "j.changed_at, j.join_id, j.state, j.run"
+"""If these are unchanged, a join is still as it was when it was chosen for deletion."""
 _OPEN_STATES: Final = ", ".join(f"'{state}'" for state in OPEN_JOIN_STATES)
 _FROM_NEWEST_VIEW: Final = (
     "FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
@@ -27,10 +31,12 @@ SELECT_OLD: Final = sql(
     " AND (j.changed_at > $at OR j.join_id > $after) AND j.changed_at < $before"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
+"""A page of `OldJoin` rows, which follows the position `$at`, `$after`."""
 WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
 )
+"""Those of some keys whose tasks still have an open join."""
 _LOCK_JOINS: Final = sql(f"SELECT {_VERSION_COLUMNS} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
 LOCK_MEMBERS: Final = sql(
     "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
@@ -45,7 +51,7 @@ DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
 
 
 class OldJoin(NamedTuple):
-    """A join, with its task's row in the outbox and the view of that, as far as they exist."""
+    """A join, with its task's row in the outbox and that task's last stored state (its view), as far as they exist."""
 
     changed_at: datetime
     id: str
@@ -65,7 +71,10 @@ class OldJoin(NamedTuple):
 
 
 async def delete(joins: Sequence[OldJoin], most: int, tx: Transaction) -> bool:
-    """Delete some members of those joins that have not changed, and each join after its last. Return if more remain."""
+    """Delete up to `most` members of the joins that have not changed, and each join that has no members left.
+
+    Return whether more members may remain.
+    """
     unchanged = {(join.changed_at, join.id, join.state, join.run) for join in joins}
     ids = [
         row[1] for row in await tx.fetch(_LOCK_JOINS, {"ids": [join.id for join in joins]}) if tuple(row) in unchanged

@@ -1,17 +1,22 @@
-"""The ids and states of joins and their members, and the row of a join. No I/O."""
+"""The ids and states of joins and their members, and the row of a join. No I/O.
+
+A task with `after`, or the body of a Celery chord, waits as a blocked row of the outbox. Its *join* is the row that
+counts the tasks it waits for, its *members*. The docstring of this package has the transitions between the states.
+"""
 
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 AFTER_PREFIX: Final = "after "
 CHORD_PREFIX: Final = "chord "
-"""The two beginnings of a join's id."""
+"""A join's id begins with one of these two, which tells its kind."""
 
 PENDING: Final = "PENDING"
 MISSING: Final = "MISSING"
 SUCCEEDED: Final = "SUCCEEDED"
 FAILED: Final = "FAILED"
-"""States of a member. Each one but the first two is an end. The others are those of `TaskResult`."""
+"""States of a member. MISSING means that the outbox does not have its key. In any state but the first two, the
+member has finished. The further states are those of `TaskResult`."""
 HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
 """The states of a member that keep a task from starting until an operator acts."""
 
@@ -23,7 +28,9 @@ class JoinState(StrEnum):
     """Members of a chord have ended, but the chord itself was not written."""
     WAITING = "waiting"
     HELD = "held"
+    """A member has failed or is missing, so the task needs an operator."""
     FAILED = "failed"
+    """All members of a chord have finished, but not all have succeeded."""
     READY = "ready"
     """The members would release the task, but another transaction had locked its row. A check releases it soon."""
     RELEASED = "released"
@@ -38,7 +45,11 @@ COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeede
 
 
 class Join(NamedTuple):
-    """A row of `receiver_joins`. `key` and `queue_id` name its row in the outbox."""
+    """A row of `receiver_joins`. `key` and `queue_id` name its blocked row in the outbox.
+
+    With `any_end`, a member that has failed counts like one that has succeeded. `run` grows when the id is used again.
+    `size` is the number of members, or None until that is known, and the next three count the members by state.
+    """
 
     id: str
     key: str | None
@@ -63,7 +74,7 @@ class Join(NamedTuple):
 
 
 def after_join_id(key: str, queue_id: str) -> str:
-    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
+    """Return the id of the join for an outbox row with `after`. Stored joins have it, so it may never change."""
     return f"{AFTER_PREFIX}{key} {queue_id}".rstrip()
 
 
