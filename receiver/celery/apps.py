@@ -68,9 +68,10 @@ def find_sending_app(message: Message) -> Any:
     callers = [app for app in apps if app.thread_oid == message["properties"].get("reply_to")]
     task_owners = [app for app in apps if running_task is not None and app is running_task.app]
     candidates = [*callers, *task_owners, *apps]
-    return next(
-        (app for app in candidates if message["headers"].get("task") in app.tasks), candidates[0] if apps else None
-    )
+    for app in candidates:
+        if message["headers"].get("task") in app.tasks:
+            return app
+    return candidates[0] if candidates else None
 
 
 def resolve_app_name(app_option: str) -> str:
@@ -90,7 +91,7 @@ def resolve_app_name(app_option: str) -> str:
 
 def app_of(celery: Any) -> App:
     """Return the App that runs the tasks of a Celery app. With Django, it is the project's. Raises SettingsError."""
-    celery = getattr(celery, "_get_current_object", lambda: celery)()
+    celery = getattr(celery, "_get_current_object", lambda: celery)()  # it can be the proxy `current_app`
     if celery not in _APPS:
         app = _new_app()
         if app.celery is not None:

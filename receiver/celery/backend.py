@@ -82,6 +82,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
         """
+        # Our hook for `apply()` awaits an async task. Without it, `result` is a coroutine that has never started.
         is_unhooked_eager_call = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
         if is_unhooked_eager_call and awaiting.is_unstarted_coroutine(result) and uses_our_transport(self.app):
             result.close()
@@ -153,7 +154,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """Serialize a state. An exception that is too large is truncated, and such a value raises EncodeError."""
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
-            meta["root_id"] = getattr(request, "root_id", None)  # for the callback
+            meta["root_id"] = getattr(request, "root_id", None)  # for the chord's body
         collector = collecting.current_collector()
         raised = collector.error if collector is not None and collector.celery_id == task_id else None
         if raised is not None and state in states.EXCEPTION_STATES and not self._is_exception(result):
@@ -168,11 +169,13 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             serialized = self.encode(meta | truncated)
         elif len(serialized) > MAX_MESSAGE_BYTES and (size := len(self.encode(result))) > MAX_MESSAGE_BYTES:
             raise EncodeError(
-                f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the data"
-                " elsewhere, and return its key"
+                f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the"
+                " data elsewhere, and return its key"
             )
+        # A state is secondhand if it must not replace a success; see `BackendState`.
         is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
-        secondhand = not is_own_state or (collector is not None and collector.is_retry and state != states.SUCCESS)
+        is_unsuccessful_retry = collector is not None and collector.is_retry and state != states.SUCCESS
+        secondhand = not is_own_state or is_unsuccessful_retry
         content = contents.encode_content(serialized, is_encrypted=encrypted.is_state_encrypted())
         return BackendState(stored_id(task_id), stored_id(state), content, self._expires_s, secondhand)
 

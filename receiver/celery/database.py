@@ -33,7 +33,8 @@ def dsn_from_settings(celery: Any) -> str | None:
         url = url.strip()  # one from a file of secrets often ends in a line break
     if not url or is_django_app_configured():
         return None
-    return _url_to_dsn(url) if url.__hash__ else _url_to_dsn.__wrapped__(url)
+    is_hashable = url.__hash__ is not None
+    return _url_to_dsn(url) if is_hashable else _url_to_dsn.__wrapped__(url)  # the latter bypasses the cache
 
 
 @lru_cache(maxsize=16)
@@ -120,7 +121,7 @@ def _dsns_of_apps() -> dict[str, str]:
 def _import_name_of(celery: Any) -> str:
     """Return `module:name` of a Celery app, or a placeholder for one that a factory has made."""
     for module_name, module in list(sys.modules.items()):
-        # The exact type, because a look at a lazy module would import it.
+        # The exact type, because reading a lazy module would import it.
         if type(module) is type(sys) and not module_name.startswith(("__", "celery.")):
             for name, value in list(vars(module).items()):
                 if value is celery:

@@ -68,8 +68,17 @@ def _failing_line(error: BaseException) -> str:
     """Return the `file:line` that an exception is blamed on, ignoring the frames above the task's own code."""
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
-    starts = (index for known in (_task_functions, _run_methods) for index, code in enumerate(codes) if code in known)
-    return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[next(starts, 0) :]])
+    first_own_frame = _index_of_task_code(codes)
+    return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[first_own_frame:]])
+
+
+def _index_of_task_code(codes: list[CodeType]) -> int:
+    """Return the index of the first frame in a task's own function, or else in a method `run`, or else 0."""
+    for registered in (_task_functions, _run_methods):
+        for index, code in enumerate(codes):
+            if code in registered:
+                return index
+    return 0
 
 
 def _as_utf8(text: str) -> str:
@@ -110,7 +119,7 @@ def failure_outcome(error: Exception) -> dict[str, object]:
     """Return the field `end` of an announcement for a task that has raised this exception."""
     exception = serialize_exception(error)
     traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
-    # As text within the text, because a task's payload may not have every string that an exception can have.
+    # This is JSON within the payload's JSON, because an exception can have strings that Orbit refuses in a payload.
     described = json.dumps({"exception": exception, "traceback": traceback_text})
     # A worker of 0.5.0 only knows `state` and `code`, and reports a WorkerLostError with them.
     return {"state": "FAILED", "code": "TASK_RAISED", "error": described}

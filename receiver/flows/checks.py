@@ -74,8 +74,8 @@ class JoinChecker:
         """
         due = []
         for queue_id in (self._queue_id, NO_QUEUE):
-            # In a transaction of its own, because a join is locked before its row. If the next one fails, the row is
-            # due again later.
+            # Rows are claimed in a transaction of their own, because the check must lock a join before its row. If the
+            # check fails, the row is due again later.
             due += await self._lanes.run(partial(_claim_due_rows, queue_id), budget_s=CALL_S)
         urgent = map(blocked.DueRow._make, await self._rows.fetch(blocked.URGENT, own=self._queue_id))
         await self._check_all(list(dict.fromkeys([*urgent, *due])))
@@ -96,7 +96,8 @@ class JoinChecker:
                 has_released |= await self._lanes.run(partial(self._check_batch, batch), budget_s=CALL_S)
             except (NotCommitted, CommitUnconfirmed) as error:
                 failure = failure or error
-                batches.extend([row] for row in batch if len(batch) > 1)
+                if len(batch) > 1:
+                    batches.extend([row] for row in batch)
         if (has_released or isinstance(failure, CommitUnconfirmed)) and self._compare is not None:
             await self._compare()
         if failure is not None:
@@ -118,12 +119,10 @@ class JoinChecker:
         ready = [join.id for join in map(Join._make, stored_joins.rows) if join.state == JoinState.READY]
         locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
-            # A worker finds the revocation and does not call the task, which so gets its result like any other.
-            if (
-                join.id in cancelled
-                and join.state in OPEN_JOIN_STATES
-                and await joins.release(tx, join, may_be_replay=False)
-            ):
+            # A cancelled task is released too. A worker then finds the revocation and does not call the task, which
+            # so gets a result like any other cancelled one.
+            is_cancelled = join.id in cancelled and join.state in OPEN_JOIN_STATES
+            if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
@@ -176,13 +175,8 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
     run = join.run + (join.state != JoinState.UNKNOWN)  # a key can be used again after a discard
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
     keys = sorted(set(after_option.keys))
-    await tx.together(
-        (
-            changes.BEGIN_AFTER,
-            {**row_id, "id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)},
-        ),
-        (transitions.REMOVE_AFTER_KEYS, row_id),
-    )
+    join_values: dict[str, Any] = {"id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)}
+    await tx.together((changes.BEGIN_AFTER, {**row_id, **join_values}), (transitions.REMOVE_AFTER_KEYS, row_id))
     for start in range(0, len(keys), joins.MAX_MEMBERS_PER_STATEMENT):
         batch = keys[start : start + joins.MAX_MEMBERS_PER_STATEMENT]
         await tx.execute(changes.SAVE_MEMBERS.of([member | {"member_id": key} for key in batch]))
@@ -194,16 +188,16 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
     A view only gives a member its first outcome, or its success. The join may already know of an operator's retry that
     has failed.
     """
-    found: dict[tuple[str, str, str], set[str]] = defaultdict(set)
-    for join_id, member, known, *about in rows:
-        found[join_id, member, known].add(_member_state(*about))
-    news: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
-    for (join_id, member, known), states in found.items():
+    observed_states: dict[tuple[str, str, str], set[str]] = defaultdict(set)
+    for join_id, member_id, known_state, row_state, reason, view_state in rows:
+        observed_states[join_id, member_id, known_state].add(_member_state(row_state, reason, view_state))
+    updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
+    for (join_id, member_id, known_state), states in observed_states.items():
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
-        is_from_result = known not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
-        if state != known and (state == SUCCEEDED or not is_from_result):
-            news[join_id][member] = joins.MemberUpdate(state)
-    return news
+        is_known_from_result = known_state not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
+        if state != known_state and (state == SUCCEEDED or not is_known_from_result):
+            updates[join_id][member_id] = joins.MemberUpdate(state)
+    return updates
 
 
 def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:

@@ -80,9 +80,8 @@ def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) ->
 
 def _pending_writes_of(transaction: Transaction) -> _PendingWrites:
     if transaction not in _pending_writes:
-        _pending_writes[transaction] = writes = _PendingWrites(
-            proxy(transaction)
-        )  # a value must not keep its key alive
+        # With a strong reference, the value would keep its own key alive.
+        _pending_writes[transaction] = writes = _PendingWrites(proxy(transaction))
         transaction.before_commit(writes.write)
     return _pending_writes[transaction]
 
@@ -99,15 +98,16 @@ class _PendingWrites:
     async def write(self) -> None:
         """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel."""
         outcomes = list(self.outcomes.values())
-        queue_id = (outcomes[0][0] if outcomes else self.awaitable_events[0]).queue_id
+        first_event = outcomes[0][0] if outcomes else self.awaitable_events[0]
+        queue_id = first_event.queue_id
         after_updates, follow_statements = await self._find_awaited_results(queue_id)
         chord_updates = _chord_member_updates(outcomes)
         closed = {chord_join_id(chord_id) for _, outcome in outcomes for chord_id in outcome.closed}
         begun = {chord_join_id(chord.id) for _, outcome in outcomes for chord in outcome.chords}
         chord_join_ids = await self._chords_to_lock(outcomes, chord_updates.keys(), closed)
-        creation: list[BoundStatement] = (
-            [(changes.create_statement(chord_join_ids, queue_id), {})] if chord_join_ids else []
-        )
+        creation: list[BoundStatement] = []
+        if chord_join_ids:
+            creation.append((changes.create_statement(chord_join_ids, queue_id), {}))
         # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
         answers = await self._tx.together(
             *_state_statements(outcomes),
@@ -137,13 +137,10 @@ class _PendingWrites:
         A `secondhand` report is not from the member's own run, and can come long after its chord was pruned. So it is
         no sign that a join is missing, and only counts for one that exists.
         """
-        needed = {
-            chord_join_id(member.chord)
-            for _, outcome in outcomes
-            for member in outcome.members
-            if not member.secondhand
-        }
-        needed.update(closed, (chord_join_id(chord.id) for _, outcome in outcomes for chord in outcome.chords))
+        needed = set(closed)
+        for _, outcome in outcomes:
+            needed.update(chord_join_id(member.chord) for member in outcome.members if not member.secondhand)
+            needed.update(chord_join_id(chord.id) for chord in outcome.chords)
         if others := reported - needed:
             needed.update(Join._make(row).id for row in await self._tx.fetch(lookups.BY_ID, {"ids": sorted(others)}))
         return needed
@@ -158,12 +155,15 @@ class _PendingWrites:
         """
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
-            for key in filter(None, (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL))):
-                if key not in events or should_update_member(events[key].state, event.state):
+            for key in (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL)):
+                if key and (key not in events or should_update_member(events[key].state, event.state)):
                     events[key] = event
-        keys_to_follow = {
-            key for key, event in events.items() if key != event.key or (event.retry_of and event.state == SUCCEEDED)
-        }
+        keys_to_follow = set()
+        for key, event in events.items():
+            is_resubmitted = key != event.key
+            is_successful_retry = event.retry_of and event.state == SUCCEEDED
+            if is_resubmitted or is_successful_retry:
+                keys_to_follow.add(key)
         updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
@@ -172,7 +172,7 @@ class _PendingWrites:
                 continue  # the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
             if row_state == RowState.WAITING:
-                # The result has overtaken the relay's note of its task, without which `task.result` cannot find it.
+                # The result came before the relay has written the task's id into its row, which `task.result` needs.
                 keys_to_follow.add(key)
         return updates, [_follow_statement(key, events[key]) for key in sorted(keys_to_follow)]
 
@@ -202,9 +202,8 @@ def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator
             row = {"id": state.id, "state": state.state, "content": state.content, "expires_s": state.expires_s}
             states[state.secondhand].append(row | common_columns)
             for part in copies[state.id]:
-                states[state.secondhand].append(
-                    row | common_columns | {"part": part, "expires_s": results.CHORD_COPY_EXPIRY_S}
-                )
+                copy_columns = {"part": part, "expires_s": results.CHORD_COPY_EXPIRY_S}
+                states[state.secondhand].append(row | common_columns | copy_columns)
     for secondhand, rows in sorted(states.items()):
         yield WRITE_OUTCOMES[secondhand].of(sorted(rows, key=itemgetter("id", "part"))), {}
 
@@ -237,8 +236,10 @@ def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
 def _chord_member_updates(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> dict[str, dict[str, joins.MemberUpdate]]:
     """Return what the outcomes report to chords, by join and member. A member's success wins over its failure."""
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
-    for member in (member for _, outcome in outcomes for member in outcome.members):
-        chord_updates = updates[chord_join_id(member.chord)]
-        if member.succeeded or member.id not in chord_updates:
-            chord_updates[member.id] = joins.MemberUpdate(SUCCEEDED if member.succeeded else FAILED, member.position)
+    for _, outcome in outcomes:
+        for member in outcome.members:
+            chord_updates = updates[chord_join_id(member.chord)]
+            if member.succeeded or member.id not in chord_updates:
+                state = SUCCEEDED if member.succeeded else FAILED
+                chord_updates[member.id] = joins.MemberUpdate(state, member.position)
     return updates

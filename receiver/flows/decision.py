@@ -56,9 +56,11 @@ def next_state(join: Join, added: Collection[str] = ()) -> JoinState:
     if join.state == JoinState.READY:
         return JoinState.RELEASED
     all_ended = join.have_all_members_ended and PENDING not in added
-    if all_ended and (join.any_end or (join.succeeded >= (join.size or 0) and FAILED not in added)):
+    all_succeeded = join.succeeded >= (join.size or 0) and FAILED not in added
+    if all_ended and (join.any_end or all_succeeded):
         return JoinState.RELEASED
     if join.is_chord and (all_ended or join.state == JoinState.FAILED):
         return JoinState.FAILED
-    is_held = join.missing or (not join.any_end and (join.failed or FAILED in added))
+    has_failure = join.failed or FAILED in added
+    is_held = join.missing or (has_failure and not join.any_end)
     return JoinState.HELD if is_held else JoinState.WAITING

@@ -88,15 +88,26 @@ class Flow(NamedTuple):
         """The state as it is shown. A chord counts as failed once one member has failed, as Celery will be told."""
         if self.join.state == JoinState.UNKNOWN:
             return "lost"
-        return (
-            JoinState.FAILED.value if self.join.is_chord and self.join.state == JoinState.HELD else str(self.join.state)
-        )
+        if self.join.is_chord and self.join.state == JoinState.HELD:
+            return JoinState.FAILED.value
+        return str(self.join.state)
 
 
 def _flow_of(row: blocked.BlockedNames, join: Join | None) -> Flow:
     """Return the flow of a blocked row. If it has no open join, it gets a placeholder without members."""
     if join is None or join.state not in OPEN_JOIN_STATES:
-        join = Join(row.join_id, row.key, row.queue_id, False, _NO_RUN, None, 0, 0, 0, JoinState.WAITING)
+        join = Join(
+            id=row.join_id,
+            key=row.key,
+            queue_id=row.queue_id,
+            any_end=False,
+            run=_NO_RUN,
+            size=None,
+            succeeded=0,
+            failed=0,
+            missing=0,
+            state=JoinState.WAITING,
+        )
     return Flow(join, row.callback, row.callback_id) if join.is_chord else Flow(join, row.handler)
 
 
@@ -163,16 +174,14 @@ class FlowReader:
 
     async def _held_or_failed(self) -> list[Flow]:
         """Return the flows that need an operator. One that is cancelled does not, because its next check ends it."""
-        rows = await lookups.fetch_newest(self._rows, JoinState.HELD, MAX_ROWS) + await lookups.fetch_newest(
-            self._rows, JoinState.FAILED, MAX_ROWS
-        )
-        return [Flow(row.join) for row in rows if row.is_blocked and not row.is_cancelled]
+        held = await lookups.fetch_newest(self._rows, JoinState.HELD, MAX_ROWS)
+        failed = await lookups.fetch_newest(self._rows, JoinState.FAILED, MAX_ROWS)
+        return [Flow(row.join) for row in held + failed if row.is_blocked and not row.is_cancelled]
 
     async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
         """Fill in the names and `held_by` of the first `count` flows. The others only have their joins."""
-        first = [
-            await self._with_holders(flow) for flow in await self._with_names([flow.join for flow in flows[:count]])
-        ]
+        named = await self._with_names([flow.join for flow in flows[:count]])
+        first = [await self._with_holders(flow) for flow in named]
         return (*first, *flows[count:MAX_ROWS])
 
     async def of_keys(self, keys: Sequence[str]) -> list[Flow]:
@@ -180,11 +189,8 @@ class FlowReader:
         rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
-        joins = await if_migrated(
-            lookups.fetch_by_ids_or_keys(
-                self._rows, ids, large_chord_keys, JoinState.WAITING, JoinState.HELD, JoinState.FAILED
-            )
-        )
+        states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
+        joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
         by_row = {(join.key, join.queue_id): join for join in joins or ()}
         return [_flow_of(row, by_row.get((row.key, row.queue_id))) for row in rows]
 
@@ -196,9 +202,10 @@ class FlowReader:
             join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
             chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()
             flows = await self._with_names([join for join in chords if join.state in OPEN_JOIN_STATES])
-        for queue_id in () if flows else (self._queue_id, NO_QUEUE):
-            rows = await self._fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
-            flows += await self.of_keys([key for (key,) in rows])
+        if not flows:
+            for queue_id in (self._queue_id, NO_QUEUE):
+                rows = await self._fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
+                flows += await self.of_keys([key for (key,) in rows])
         return await self.with_members(flows[0]) if flows else None
 
     async def _with_names(self, joins: Sequence[Join]) -> list[Flow]:
@@ -210,6 +217,7 @@ class FlowReader:
         join = flow.join
         if join.run != _NO_RUN or join.is_chord:
             return (await self._with_holders(flow))._replace(pending=await self._fetch_members(join, [PENDING]))
+        # The join does not exist yet, so the keys of the members are still in the blocked row.
         for (text,) in await self._fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
                 keys = after.decode_after(text).keys
@@ -219,10 +227,8 @@ class FlowReader:
 
     async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
         """Return what names the blocked rows with these keys, by key and queue."""
-        return {
-            (row[0], row[1]): blocked.BlockedNames._make(row)
-            for row in await self._fetch(blocked.NAMES, keys=list(keys))
-        }
+        rows = [blocked.BlockedNames._make(row) for row in await self._fetch(blocked.NAMES, keys=list(keys))]
+        return {(row.key, row.queue_id): row for row in rows}
 
     async def _with_holders(self, flow: Flow) -> Flow:
         """Return a flow with `held_by` filled in."""
@@ -250,7 +256,8 @@ class FlowReader:
         described = {}
         for member_id, state, task_id, key, code in rows:
             is_cancelled_callback = key in chord_keys and state == REVOKED
-            if announced_codes.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
+            # An exception is only announced for an `exactly_once` body, whose result was then given up.
+            if announced_codes.get(key) == _TASK_RAISED:
                 described[member_id] = FlowMember(member_id, "DISCARDED", task_id)
             elif is_cancelled_callback or (code or announced_codes.get(key)) in {REVOKED, "EXPIRED"}:
                 described[member_id] = FlowMember(member_id, "CANCELLED", task_id, is_cancelled=True)

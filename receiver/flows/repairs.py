@@ -42,9 +42,8 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         row = {"key": join.key, "queue_id": join.queue_id}
         is_blocked = bool(await tx.fetch(blocked.LOCK_ROW, row))
         if is_blocked:
-            await tx.execute(
-                transitions.REMOVE_AFTER_KEYS, row
-            )  # they still follow the request if no worker has made the join
+            # If no check has made the join yet, the row still has the members' keys after its request.
+            await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         if is_blocked or locked.state == JoinState.UNKNOWN:
             await changes.close(tx, locked)
@@ -61,7 +60,7 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
         return bool(answer.rowcount)
 
     async def discard_with_join(tx: Transaction) -> bool:
-        if join.is_chord:  # one that was sent again has another key, and goes on
+        if join.is_chord:  # a chord that was sent again has another key, and is left alone
             locked = [stored for stored in await changes.lock(tx, [join.id]) if stored.key == join.key]
             # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
             if locked and locked[0].state != JoinState.FAILED:
@@ -89,9 +88,8 @@ async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queu
 
 async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
     """Make the next round of `checks` include the tasks that wait for a key."""
-    if keys := [
-        waiting for (waiting,) in await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _MAX_ROWS_TO_CHECK})
-    ]:
+    rows = await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _MAX_ROWS_TO_CHECK})
+    if keys := [waiting_key for (waiting_key,) in rows]:
         await tx.execute(transitions.CHECK_NOW, {"keys": keys, "queue_id": queue_id})
 
 

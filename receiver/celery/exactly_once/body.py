@@ -62,9 +62,8 @@ def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_
     """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
     commits_end = collecting.current_collector() is not None
     skips_announcement = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
-    return exactly_once.hand_back(
-        task_id, hand_back_versions(message, commits_end=commits_end), payload, quiet=skips_announcement
-    )
+    versions = hand_back_versions(message, commits_end=commits_end)
+    return exactly_once.hand_back(task_id, versions, payload, quiet=skips_announcement)
 
 
 def run_body(
@@ -78,24 +77,25 @@ def run_body(
     if (called_task := find_exactly_once_task(celery, message)) is None:
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
     extra_kwargs = {"tx": tx} if exactly_once.takes_tx(called_task.run) else {}
-    execute, is_quiet = (
-        partial(run.execute_body, called_task, extra_kwargs, attempt),
-        exactly_once.can_skip_announcement(event),
-    )
+    execute = partial(run.execute_body, called_task, extra_kwargs, attempt)
+    skips_announcement = exactly_once.can_skip_announcement(event)
     # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
     commits_outcome = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
     try:
         if commits_outcome and has_our_backend:
             collector = OutcomeCollector(event.task_id, message["headers"]["id"])
             with run.collecting_body(event.key or event.task_id, collector):
-                end = execute(is_quiet=is_quiet)
+                end = execute(skips_announcement=skips_announcement)
             _write_outcome_in_transaction(tx, event, collector)
             if end:
-                writing.write(
-                    require_our_backend(build_announcement(message, **end, **{COMMITTED: True}), message["queue"])
-                )
-        elif end := execute(is_quiet=is_quiet and not (commits_outcome and run.needs_value)):
-            writing.write(build_announcement(message, **end))
+                announcement = build_announcement(message, **end, **{COMMITTED: True})
+                writing.write(require_our_backend(announcement, message["queue"]))
+        else:
+            if skips_announcement and commits_outcome and run.needs_value:
+                # The worker expected us to store the value and pass it on. Without our backend, the announcement must.
+                skips_announcement = False
+            if end := execute(skips_announcement=skips_announcement):
+                writing.write(build_announcement(message, **end))
     except (EncodeError, InvalidRequest) as error:
         # A value that cannot be announced counts as the body's exception.
         raise exceptions.translate_exception(error, task, delivered=attempt > 0) from None
@@ -117,7 +117,7 @@ class _BodyRun(TracedRun):
     """A run of a message that stops Celery's tracer right after the body, before any hook is called."""
 
     def execute_body(
-        self, called_task: Any, extra_kwargs: Mapping[str, object], attempt: int, *, is_quiet: bool
+        self, called_task: Any, extra_kwargs: Mapping[str, object], attempt: int, *, skips_announcement: bool
     ) -> dict[str, Any] | None:
         """Run only the body, between the signals `task_prerun` and `task_postrun`. Raises its translated exception.
 
@@ -125,7 +125,7 @@ class _BodyRun(TracedRun):
         and is 0 outside of one. If a collector is active, it gets the task's state and its next steps.
 
         Return the field `end` for the announcement. Return None if there is none to send, because the body has raised
-        Ignore, or because the caller has said with `is_quiet` that a success needs none.
+        Ignore, or because it has succeeded and the caller `skips_announcement`.
         """
         from receiver.celery.exactly_once import unflushed  # a process that only defines tasks needs no SQLAlchemy
 
@@ -142,23 +142,21 @@ class _BodyRun(TracedRun):
                 task.before_start(*self._tracer_arguments[:3])
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAP_TASKS else [value])
-                if success_listeners.has_listeners(
-                    task
-                ):  # otherwise Celery would drop the changes too, which the task may mean
+                # Without a listener, Celery would drop unflushed changes too, which the task may intend.
+                if success_listeners.has_listeners(task):
                     sessions.note_return()
                 if collecting.current_collector() is not None:
                     self._send_steps_and_store(value)
             except Exception as error:  # noqa: BLE001 - raised below
                 translated = exceptions.translate_exception(error, task, delivered=attempt > 0)
-                if isinstance(
-                    translated, Retrying
-                ):  # for `on_retry` and its signal; a stored state would be rolled back
+                if isinstance(translated, Retrying):
+                    # This calls `on_retry` and its signal. A stored state would only be rolled back.
                     trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
                 raise _BodyFinished(None, translated) from None
             raise _BodyFinished(value, None)
 
         began = time.monotonic()
-        # An exception drops the successors, and so the message of a retry.
+        # The message that `self.retry()` sends is kept back, and the exception drops it: the result is delivered again.
         with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
             try:
                 self._trace(body, eager=True)
@@ -169,7 +167,7 @@ class _BodyRun(TracedRun):
             if error is not None:
                 raise error
             sessions.report_unwritten(called_task, has_hooks=success_listeners.has_hooks(task))
-        if is_quiet:
+        if skips_announcement:
             success_listeners.log_after_commit(self._request, value, time.monotonic() - began)
             return None
         return self._success_outcome(value)
@@ -193,9 +191,9 @@ class _BodyRun(TracedRun):
         links = [task.app.signature(link) for link in request.callbacks or ()]
         if len(links) > 1:  # the tracer sends those that are no groups as one more group
             others = [link for link in links if not isinstance(link, group)]
-            links = [link for link in links if isinstance(link, group)] + (
-                [group(others, app=task.app)] if others else []
-            )
+            links = [link for link in links if isinstance(link, group)]
+            if others:
+                links.append(group(others, app=task.app))
         for link in links:
             link.apply_async((value,), **options)
         if request.chain:

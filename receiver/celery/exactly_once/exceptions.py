@@ -39,12 +39,8 @@ def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exce
     if not isinstance(error, Retry):
         if not (delivered and _is_final(error, task)):
             return error
-        return GivingUp(
-            error,
-            encrypted.encrypt_outcome(failure_outcome(error))
-            if encrypted.is_encrypted_run()
-            else failure_outcome(error),
-        )
+        outcome = failure_outcome(error)
+        return GivingUp(error, encrypted.encrypt_outcome(outcome) if encrypted.is_encrypted_run() else outcome)
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
         return NotAllowed(_CHANGED_ARGUMENTS_MESSAGE)
     reason = error.exc if isinstance(error.exc, Exception) else error
@@ -63,8 +59,8 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 def _is_final(error: Exception, task: Any) -> bool:
     """Whether an exception fails the task for good: its retries are used up, it rejects, or it expects this class."""
-    # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It also raises for
-    # another task that the body has called as a function.
+    # When no retries are left, `Task.retry` raises the body's own exception, so only the traceback tells. The name is
+    # compared because it also raises for another task that the body has called as a function.
     from_retry = any(
         frame.f_code is Task.retry.__code__ and frame.f_locals["self"].name == task.name
         for frame, _ in traceback.walk_tb(error.__traceback__)

@@ -44,7 +44,8 @@ class SessionTracker:
         Later is too late: `task_postrun` is sent without a state, for which a receiver may discard the changes.
         """
         if self._sessions_with_changes():
-            gc.collect()  # no hook could commit a session that the body has dropped, but that is a reference cycle
+            # No hook could commit a session that the task has dropped, but a reference cycle keeps it alive.
+            gc.collect()
             self.unwritten = self._sessions_with_changes()
 
     def report_unwritten(self, task: Any, *, has_hooks: bool) -> None:
@@ -66,11 +67,12 @@ class SessionTracker:
 
     def _sessions_with_changes(self) -> set[Session]:
         call = CURRENT_CALL.get()
-        return {
-            session
-            for session in self.used
-            if _has_changes(session) and not (call is not None and getattr(session, "dbapi", None) is call.dbapi)
-        }  # the receiver itself flushes `tx.session`
+        changed = set()
+        for session in self.used:
+            is_flushed_by_receiver = call is not None and getattr(session, "dbapi", None) is call.dbapi  # `tx.session`
+            if _has_changes(session) and not is_flushed_by_receiver:
+                changed.add(session)
+        return changed
 
 
 @contextmanager

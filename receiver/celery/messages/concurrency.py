@@ -135,7 +135,8 @@ def _can_be_called(function: Callable[..., object], task: Any) -> bool:
     is_decorated = hasattr(function, "__wrapped__")  # a decorator can add arguments
     if is_decorated or _takes_positional_arguments(signature) or _takes_var_keywords(signature_of_task):
         return True
-    return _can_bind(signature, (), dict.fromkeys(signature_of_task.parameters.keys() & signature.parameters.keys()))
+    shared_names = signature_of_task.parameters.keys() & signature.parameters.keys()
+    return _can_bind(signature, (), dict.fromkeys(shared_names))
 
 
 def _can_bind(signature: inspect.Signature, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
@@ -157,7 +158,8 @@ def _python_signature_of(task: Any) -> inspect.Signature:
 
 def _bind_self(function: Callable[..., object], task: Any) -> Callable[..., object]:
     """Pass the task to a key function whose first parameter is called `self`."""
-    return partial(function, task) if next(iter(inspect.signature(function).parameters), None) == "self" else function
+    first_parameter = next(iter(inspect.signature(function).parameters), None)
+    return partial(function, task) if first_parameter == "self" else function
 
 
 def _takes_positional_arguments(signature: inspect.Signature) -> bool:
@@ -205,7 +207,8 @@ def _call_key_function(
     else:
         takes_all = _takes_var_keywords(signature)
         named = bound.arguments | bound.kwargs
-        args, kwargs = (), {name: value for name, value in named.items() if takes_all or name in signature.parameters}
+        args = ()
+        kwargs = {name: value for name, value in named.items() if takes_all or name in signature.parameters}
     try:
         return function(*args, **kwargs)
     except TypeError:

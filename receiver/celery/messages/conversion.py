@@ -74,6 +74,8 @@ _MIN_STEPS_TO_COMPRESS: Final = 10
 """With fewer steps after it, compression would save little of a message, and an operator could no longer read it."""
 _MAX_ATTEMPTS: Final = 10
 _MEMORY_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
+_ARGS, _KWARGS, _EMBED = range(3)
+"""The positions in a decoded body. Celery's `embed` has the further steps: callbacks, errbacks, chain and chord."""
 
 
 class Submission(NamedTuple):
@@ -134,7 +136,7 @@ def _called_task_name(message: Message) -> str:
     """Return the name of a message's task. For a map, return that of the task which it calls for each item."""
     name = message["headers"]["task"]
     if name in MAP_TASKS:
-        return str(_decode_body(message)[1].get("task", {}).get("task"))
+        return str(_decode_body(message)[_KWARGS].get("task", {}).get("task"))
     return str(name)
 
 
@@ -158,10 +160,10 @@ def build_submission(celery: Any, message: Message) -> Submission:
         message = message | {ENCRYPTED: True}
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    is_safe_to_repeat = is_idempotent(celery.tasks.get(headers["task"])) or is_wrapped_in_once(
-        celery.tasks.get(_called_task_name(message))
-    )
-    options: Options = {"idempotent": is_safe_to_repeat, "priority": _orbit_priority(celery, message["properties"])}
+    options: Options = {
+        "idempotent": _is_safe_to_repeat(celery, message),
+        "priority": _orbit_priority(celery, message["properties"]),
+    }
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
     runs_exactly_once = find_exactly_once_task(celery, message) is not None
@@ -182,10 +184,16 @@ def build_submission(celery: Any, message: Message) -> Submission:
     shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     task = _to_submission(shared_handler, envelope.without_defaults(message), options, key)
     if runs_exactly_once:
-        exactly_once.check_payload_fits(
-            task.handler, hand_back_versions(message, commits_end=_uses_our_backend(celery)), task.payload
-        )
+        versions = hand_back_versions(message, commits_end=_uses_our_backend(celery))
+        exactly_once.check_payload_fits(task.handler, versions, task.payload)
     return _compressed_if_long(task, message) if step_key else task
+
+
+def _is_safe_to_repeat(celery: Any, message: Message) -> bool:
+    """Whether Orbit may run a message again if it is unknown what an attempt has done, as after a crash."""
+    if is_idempotent(celery.tasks.get(message["headers"]["task"])):
+        return True
+    return is_wrapped_in_once(celery.tasks.get(_called_task_name(message)))
 
 
 def _compressed_if_long(step: Submission, message: Message) -> Submission:
@@ -198,26 +206,27 @@ def _compressed_if_long(step: Submission, message: Message) -> Submission:
     if ENCRYPTED in message or len(step.payload) > _MAX_PAYLOAD_BYTES:
         return step
     message = envelope.without_defaults(message)
-    if (
-        not envelope.may_have_steps(message)
-        or len(set(steps.task_ids_in(_decode_body(message)[2]))) < _MIN_STEPS_TO_COMPRESS
-    ):
+    if not envelope.may_have_steps(message):
         return step
-    return step._replace(payload=min(step.payload, _encode_payload(envelope.with_compression(message)), key=len))
+    later_step_ids = set(steps.task_ids_in(_decode_body(message)[_EMBED]))
+    if len(later_step_ids) < _MIN_STEPS_TO_COMPRESS:
+        return step
+    compressed = _encode_payload(envelope.with_compression(message))
+    return step._replace(payload=min(step.payload, compressed, key=len))
 
 
 def concurrency_key_of(celery: Any, message: Message) -> str | None:
     """Return the key that a message needs. The option of the call overrides that of the task. Raises InvalidRequest."""
     name, call_option = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
-    if (
-        call_option is not None
-        and (key := concurrency.key_from_call_option(celery, _called_task_name(message), call_option)) is not None
-    ):
-        return key
+    if call_option is not None:
+        key = concurrency.key_from_call_option(celery, _called_task_name(message), call_option)
+        if key is not None:
+            return key
     if name in MAP_TASKS:
-        return concurrency.key_for_map(celery, _decode_body(message)[1], is_starmap=name == "celery.starmap")
+        return concurrency.key_for_map(celery, _decode_body(message)[_KWARGS], is_starmap=name == "celery.starmap")
     if concurrency.has_option(task := celery.tasks.get(name)):
-        return concurrency.key_from_task_option(task, *_decode_body(message)[:2])
+        args, kwargs = _decode_body(message)[:_EMBED]
+        return concurrency.key_from_task_option(task, args, kwargs)
     return None
 
 
@@ -268,7 +277,7 @@ def step_id_of(message: Message) -> str:
     """
     headers = message["headers"]
     if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
-        return next(steps.task_ids_in(_decode_body(message)[0]), headers["id"])
+        return next(steps.task_ids_in(_decode_body(message)[_ARGS]), headers["id"])
     return str(headers["id"])
 
 
@@ -359,13 +368,13 @@ def _stable_content(message: Message) -> str:
     """
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
-        return ""  # what waits for a chord only has ids, and an error only says that the task is given up
-    if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
+        return ""  # a task that waits for a chord only has ids, and an error only says that the task is given up
+    if end:  # the second encoding of a value says nothing new, and a pickle can differ between two runs
         end = {name: value for name, value in end.items() if name != values.EXACT_FIELD}
-        # A key names the task, whose message a restore may have removed since. An outline has no arguments.
+        # A key names the task, whose message a restore may have removed since. Ciphertext hides the arguments.
         if "key" in end or find_ciphertext(message):
             return _MEMORY_ADDRESS.sub(">", ascii(end))
-    arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _decode_body(message)[:2]
+    arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _decode_body(message)[:_EMBED]
     return _MEMORY_ADDRESS.sub(">", ascii((arguments, end)))
 
 

@@ -155,8 +155,10 @@ def option_of(task: object) -> object:
 
 
 def _asks_for_encryption(celery: Any, task_name: str, call_option: object) -> bool:
-    options = (call_option, option_of(celery.tasks.get(task_name)))
-    return should_encrypt(task_name, next(filter(_is_our_option, options), None))
+    for option in (call_option, option_of(celery.tasks.get(task_name))):
+        if _is_our_option(option):
+            return should_encrypt(task_name, option)
+    return should_encrypt(task_name, None)
 
 
 def _is_our_option(value: object) -> bool:

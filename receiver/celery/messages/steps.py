@@ -101,12 +101,10 @@ class StepTracker:
         own_id, is_replacement = self.request["id"], _has_higher_count(NESTING_HEADER, headers, self.request)
         if headers["id"] != own_id:
             return {_REPLACED_FIELD: {own_id: self.lineage.key}} if is_replacement and own_id else {}
+        if is_replacement or _has_higher_count("retries", headers, self.request):
+            return self.lineage.as_message_fields()
         # A task can also send itself again under its own id. That is new work, with steps of its own.
-        return (
-            self.lineage.as_message_fields()
-            if is_replacement or _has_higher_count("retries", headers, self.request)
-            else {}
-        )
+        return {}
 
 
 CURRENT_TRACKER: Final[ContextVar[StepTracker | None]] = ContextVar("receiver_celery_steps", default=None)

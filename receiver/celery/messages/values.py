@@ -104,11 +104,9 @@ def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, i
     """Whether an encoding can be read, and leads to the same result in the backend as the primary one."""
     try:
         restored = decode(candidate, conf)
-        return (
-            not is_stored
-            or candidate["type"] in {_PICKLE, _TAGGED}
-            or encode(restored, conf.result_serializer) == primary
-        )
+        if not is_stored or candidate["type"] in {_PICKLE, _TAGGED}:
+            return True
+        return encode(restored, conf.result_serializer) == primary
     except (DecodeError, EncodeError):
         return False
 
@@ -176,9 +174,8 @@ def _add_type_tags(value: Any) -> object:
         return ["dict", *(_add_type_tags(item) for pair in value.items() for item in pair)]
     if value_type in _COLLECTIONS.values():
         return [value_type.__name__, *map(_add_type_tags, value)]
-    if (
-        type(json.loads(json.dumps(value))) is not value_type
-    ):  # kombu knows times, Decimal, UUID, bytes and registered types
+    # kombu's JSON preserves times, Decimal, UUID, bytes and registered types.
+    if type(json.loads(json.dumps(value))) is not value_type:
         raise TypeError(value_type.__name__)
     return ["object", value]
 
@@ -190,4 +187,6 @@ def _remove_type_tags(tagged: Any) -> object:
     if tag == "object":
         return members[0]
     items = [_remove_type_tags(member) for member in members]
-    return dict(zip(items[::2], items[1::2], strict=True)) if tag == "dict" else _COLLECTIONS[tag](items)
+    if tag == "dict":  # its keys and values alternate
+        return dict(zip(items[::2], items[1::2], strict=True))
+    return _COLLECTIONS[tag](items)

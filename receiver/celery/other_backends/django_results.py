@@ -59,7 +59,7 @@ class _ApplyChordCall(_RetryableCall):
         try:
             return super().run()
         except IntegrityError:
-            if self._is_retry:  # only the answer to an earlier try was lost
+            if self._is_retry:  # an earlier attempt has committed, and only its answer was lost
                 return None
             raise
 
@@ -84,7 +84,8 @@ class _ChordPartReturnCall(_RetryableCall):
         return result
 
 
-# The last member of a chord reads the others' results. It would take an error of that for a failed member.
+# Reads are retried too. The last task of a chord's header reads the others' results, and would take an error there for
+# a task that has failed.
 _CALL_CLASS_BY_METHOD: Final[Mapping[str, type[_RetryableCall]]] = {
     **dict.fromkeys(("store_result", "forget", "save_group", "delete_group", "cleanup"), _RetryableCall),
     **dict.fromkeys(("get_task_meta", "get_group_meta"), _RetryableCall),
@@ -128,6 +129,6 @@ def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) 
     size = sum(len(text.encode(errors="surrogateescape") if isinstance(text, str) else text) for text in texts)
     if size >= max_packet_bytes:
         raise EncodeError(
-            f"storing the result takes {size} bytes, but MySQL's max_allowed_packet is {max_packet_bytes}; raise that setting, or"
-            " store the data elsewhere and return its key"
+            f"storing the result takes {size} bytes, but MySQL's max_allowed_packet is {max_packet_bytes}; raise that"
+            " setting, or store the data elsewhere and return its key"
         )

@@ -22,8 +22,9 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
-        # After a crash, Orbit gives all but a success to an operator, although a retry goes on with the work. A
-        # receiver of 0.6.0 would refuse this result, but none runs an application that uses `once`.
+        # The task has retried itself, or was ignored or requeued. If an earlier attempt has crashed, Orbit holds any
+        # result but a success for an operator's review, although the retry goes on with the work. So report a success
+        # that is marked as continued. A receiver of 0.6.0 would refuse it, but none runs an app that uses `once`.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
             return build_result(TaskOutcome(), context.task_id, **continuation_fields(stop))
         raise

@@ -51,7 +51,7 @@ class Block:
         self.block_exit.has_raised = has_raised
         if is_cancelled:
             self.cancelled_in_thread = get_ident()
-            self.block_exit = BlockExit()  # that thread has got no exception, so a warning names what it loses
+            self.block_exit = BlockExit()  # the view's thread has seen no exception, so its lost tasks get a warning
         else:
             self.find_session = None
 
@@ -75,4 +75,7 @@ def current_block() -> Block | None:
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in_thread == get_ident()):
         block = block.outer
-    return block if block is not None and (block.is_inside_once or not is_deferring_tasks()) else None
+    if block is None:
+        return None
+    is_hidden_by_once = not block.is_inside_once and is_deferring_tasks()
+    return None if is_hidden_by_once else block

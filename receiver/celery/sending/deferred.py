@@ -103,9 +103,8 @@ def send(
     """
     if isinstance(session, AsyncSession):
         _defer(session.sync_session, row, before, task)
-    elif (
-        CURRENT_CALL.get() is not None
-    ):  # the receiver commits the transaction of a result function unseen by SQLAlchemy
+    elif CURRENT_CALL.get() is not None:
+        # The caller is a result function, whose transaction the receiver commits without any event of SQLAlchemy.
         sessions.write(session, row, before)
     elif _is_ending(session):
         _defer(session, row, before, task)
@@ -135,7 +134,9 @@ def _defer(
             session.connection()  # raises SQLAlchemy's own error
         session.begin()  # this takes no connection; without it, a rollback would send no event
     depth = _depth_of(session.get_nested_transaction())
-    state.waiting.append(_DeferredTask(row, before, task, max(depth - 1, 0) if state.is_savepoint_ending else depth))
+    if state.is_savepoint_ending:  # the task belongs to the transaction around that savepoint
+        depth = max(depth - 1, 0)
+    state.waiting.append(_DeferredTask(row, before, task, sent_depth=depth))
     if state.committer is getcurrent() and not state.is_savepoint_ending:
         _write_waiting(session, state)
 
@@ -261,5 +262,7 @@ def _on_error(context: ExceptionContext) -> None:
     """
     if context.connection is None or context.original_exception.args[:1] != (_ER_LOCK_DEADLOCK,):
         return
-    if (reference := _BY_CONNECTION.get(context.connection)) and (state := reference()) and state.ended_by is None:
+    reference = _BY_CONNECTION.get(context.connection)
+    state = reference() if reference else None
+    if state and state.ended_by is None:
         state.roll_back(0)

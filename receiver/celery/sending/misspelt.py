@@ -30,23 +30,7 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     `checked` has the names in the environment and in Django's settings, which the caller has checked itself.
     """
     for name, task in sorted(celery.tasks.items()):
-        attributes = _attributes_of(task)
-        yield from _find_misspellings(f"task {name}", attributes, _TASK_OPTIONS)
-        if type(attributes.get(ENCRYPTED)) in {str, int}:
-            yield IgnoredSetting(
-                f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?"
-            )
-        if type(text := attributes.get("exactly_once")) is str and text.lower() in {"false", "0", "no", "off"}:
-            yield IgnoredSetting(
-                f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
-            )
-        if warning := concurrency.check_option(task):
-            yield warning
-        elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
-            yield IgnoredSetting(
-                f"task {name}: its attribute {concurrency.OPTION} is not used as a key",
-                "give a string, a function in the decorator or a staticmethod, or rename the attribute",
-            )
+        yield from _check_task(name, task)
     for entry in (celery.conf.beat_schedule or {}).values():
         if isinstance(entry, Mapping):  # its name can have secret arguments
             yield from _find_misspellings(
@@ -66,6 +50,25 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
             yield IgnoredSetting(
                 f"{name} is not a setting of Celery", f"set {intended} in the environment or Django's settings"
             )
+
+
+def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
+    """Yield the warnings for a task's options that are misspelt, or have a value of the wrong type."""
+    attributes = _attributes_of(task)
+    yield from _find_misspellings(f"task {name}", attributes, _TASK_OPTIONS)
+    if type(attributes.get(ENCRYPTED)) in {str, int}:
+        yield IgnoredSetting(f"task {name}: {ENCRYPTED} is neither True nor False", f"did you mean {ENCRYPTED}=True?")
+    if type(text := attributes.get("exactly_once")) is str and text.lower() in {"false", "0", "no", "off"}:
+        yield IgnoredSetting(
+            f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
+        )
+    if warning := concurrency.check_option(task):
+        yield warning
+    elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
+        yield IgnoredSetting(
+            f"task {name}: its attribute {concurrency.OPTION} is not used as a key",
+            "give a string, a function in the decorator or a staticmethod, or rename the attribute",
+        )
 
 
 def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
@@ -95,7 +98,10 @@ def _warn_once(ignored: IgnoredSetting) -> None:
 
 def _attributes_of(task: Any) -> dict[str, object]:
     """Return a task's attributes. They are read from the dictionaries, so that no property of the application runs."""
-    return {name: value for owner in (*reversed(task.__class__.__mro__), task) for name, value in vars(owner).items()}
+    attributes: dict[str, object] = {}
+    for owner in (*reversed(task.__class__.__mro__), task):
+        attributes.update(vars(owner))
+    return attributes
 
 
 def _find_misspellings(

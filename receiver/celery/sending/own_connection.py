@@ -44,7 +44,8 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None
 
     Raises kombu's OperationalError, and Django's errors.
     """
-    # In an empty context, because a result function may not write through another connection, and this one is meant.
+    # A result function may not write through another connection than its own, but this write is intended. The empty
+    # context hides it from that guard.
     with _explain_missing_database() if row is None else nullcontext():
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
@@ -62,9 +63,8 @@ def _explain_missing_database() -> Iterator[None]:
         from django.db import connections
 
         if connections[database_alias()].vendor != "mysql":
-            raise ImproperlyConfigured(
-                f"the result backend needs MySQL in DATABASES[{database_alias()!r}]. {_ADVICE_FOR_TESTS.format('CELERY_RESULT_BACKEND')}"
-            )
+            advice = _ADVICE_FOR_TESTS.format("CELERY_RESULT_BACKEND")
+            raise ImproperlyConfigured(f"the result backend needs MySQL in DATABASES[{database_alias()!r}]. {advice}")
     try:
         yield
     except SettingsError as error:

@@ -76,13 +76,14 @@ class _ConnectionExecutor:
 
 
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    shared = tenants.is_shared()
+    """Write into the workers' outbox if all tenants share it, and otherwise into that of the current database."""
+    shared = tenants.is_shared()  # None if the application has not said
     # A result function cannot leave the receiver's database.
-    database = None if shared is False or CURRENT_CALL.get() is not None else _configured_database(needed=bool(shared))
+    uses_current_database = shared is False or CURRENT_CALL.get() is not None
+    database = None if uses_current_database else _configured_database(needed=bool(shared))
     for sql, values in before:
-        session.execute(
-            build_companion_statement((tenants.qualify_tables(sql, database) if shared and database else sql, values))
-        )
+        text = tenants.qualify_tables(sql, database) if shared and database else sql
+        session.execute(build_companion_statement((text, values)))
     if row is None:
         return None
     insert = build_insert(row)
@@ -90,6 +91,8 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
         return session.execute(insert)
     if shared:
         return session.execute(insert, execution_options={"schema_translate_map": {None: database}})
+    # In any database but the workers', this INSERT has NULL for its handler, and is refused. The task is then written
+    # there anyway, with a warning. So the usual case needs no second statement to find out the current database.
     handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
     try:
         return session.execute(insert.values(handler=handler_or_null))

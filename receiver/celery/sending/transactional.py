@@ -29,10 +29,8 @@ def is_transactional(celery: Any, name: str, call_option: object = None) -> bool
     if value is None:
         value = getattr(celery.tasks.get(name), "transactional", None)
     if value is None:
-        where, value = (
-            "broker_transport_options",
-            (celery.conf.broker_transport_options or {}).get("transactional", True),
-        )
+        where = "broker_transport_options"
+        value = (celery.conf.broker_transport_options or {}).get("transactional", True)
     if not isinstance(value, bool):
         raise InvalidConfiguration(f"{where}: transactional must be True or False")
     return value

@@ -44,7 +44,12 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
     a commit may belong to the rows of that commit, and is always named.
     """
     is_raising = sys.exception() is not None
-    if names := {task.name for task in tasks if task.follows_commit or not (is_raising or task.block_exit.has_raised)}:
+    names = set()
+    for task in tasks:
+        is_rollback_intended = is_raising or task.block_exit.has_raised
+        if task.follows_commit or not is_rollback_intended:
+            names.add(task.name)
+    if names:
         _standard_log.warning(_WARNING, ", ".join(sorted(names)))
 
 
@@ -82,7 +87,8 @@ class _UncommittedTasks:
 
     def _on_rollback_savepoint(self, *_: object) -> None:
         # A savepoint that is not in the list began before the first task.
-        del self.sent[self._savepoints.pop() if self._savepoints else 0 :]
+        count_before = self._savepoints.pop() if self._savepoints else 0
+        del self.sent[count_before:]
 
 
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, _UncommittedTasks]] = WeakKeyDictionary()

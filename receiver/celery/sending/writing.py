@@ -134,8 +134,9 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_BLOCKS_LOOP_MESSAGE)  # all other results and leases would wait for the statement
-    # A result function can be rolled back and called again. With a derived key, its second call would send nothing,
-    # although a plugin has taken a lock for that task.
+    # A task from a result function normally gets a key that is derived from `ORIGIN`. But the function can be rolled
+    # back and called again. With the same key, its second call would send nothing, although a plugin has taken a lock
+    # for that task. So this one gets a new key.
     token = ORIGIN.set(ORIGIN.get() if call is None else None)
     try:
         task = build_submission(celery, message)

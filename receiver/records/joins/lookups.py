@@ -46,7 +46,8 @@ TABLES_EXIST: Final = sql(
 
 BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
 BY_KEY: Final = sql(
-    f"SELECT {_JOIN_COLUMNS} FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
+    f"SELECT {_JOIN_COLUMNS}"
+    f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
 """Searches only the newest joins in a state for those of some outbox rows."""
@@ -61,7 +62,8 @@ OLDEST_IN_STATE: Final = sql(
     f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN}"
 )
 HELD_BY_FAILURE: Final = sql(
-    f"SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state) STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
+    "SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state)"
+    f" STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
     f" WHERE j.state = '{JoinState.HELD}' AND {_IS_AFTER_IN_QUEUE} AND j.failed AND NOT j.any_end"
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"

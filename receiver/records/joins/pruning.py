@@ -24,7 +24,8 @@ _FROM_NEWEST_VIEW: Final = (
 SELECT_ANY: Final = sql("SELECT 1 FROM receiver_joins LIMIT 1")
 SELECT_OLD: Final = sql(
     f"SELECT {_VERSION_COLUMNS}, j.operation_key, o.state, o.due_at, o.chosen_queue_id,"
-    f" (SELECT v.state {_FROM_NEWEST_VIEW}), (SELECT v.updated_at {_FROM_NEWEST_VIEW}) FROM receiver_joins AS j FORCE INDEX (by_state)"
+    f" (SELECT v.state {_FROM_NEWEST_VIEW}), (SELECT v.updated_at {_FROM_NEWEST_VIEW})"
+    " FROM receiver_joins AS j FORCE INDEX (by_state)"
     " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id"
     " WHERE j.state = $state AND j.queue_id IN ($queue_id, '') AND j.changed_at >= $at"
@@ -76,9 +77,8 @@ async def delete(joins: Sequence[OldJoin], most: int, tx: Transaction) -> bool:
     Return whether more members may remain.
     """
     unchanged = {(join.changed_at, join.id, join.state, join.run) for join in joins}
-    ids = [
-        row[1] for row in await tx.fetch(_LOCK_JOINS, {"ids": [join.id for join in joins]}) if tuple(row) in unchanged
-    ]
+    locked = await tx.fetch(_LOCK_JOINS, {"ids": [join.id for join in joins]})
+    ids = [join_id for changed_at, join_id, state, run in locked if (changed_at, join_id, state, run) in unchanged]
     if not ids:
         return False
     deleted_members = await execute_each(tx, DELETE_MEMBER, await tx.fetch(LOCK_MEMBERS, {"ids": ids, "most": most}))
