@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
 
-CALL_S: Final = 10.0
+_CALL_TIMEOUT_S: Final = 10.0
 _MAX_MEMBERS_PER_BATCH: Final = 1000
 """About so many members are checked in one transaction, unless one row has more."""
 _TYPICAL_KEY_BYTES: Final = 35
@@ -62,7 +62,7 @@ class JoinChecker:
         compare: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._lanes = lanes
-        self._rows = RowReader(lanes, {}, CALL_S)
+        self._rows = RowReader(lanes, {}, _CALL_TIMEOUT_S)
         self._queue_id = queue_id
         self._names = names
         self._compare = compare
@@ -76,7 +76,7 @@ class JoinChecker:
         for queue_id in (self._queue_id, NO_QUEUE):
             # Rows are claimed in a transaction of their own, because the check must lock a join before its row. If the
             # check fails, the row is due again later.
-            due += await self._lanes.run(partial(_claim_due_rows, queue_id), budget_s=CALL_S)
+            due += await self._lanes.run(partial(_claim_due_rows, queue_id), budget_s=_CALL_TIMEOUT_S)
         urgent = map(blocked.DueRow._make, await self._rows.fetch(blocked.URGENT, own=self._queue_id))
         await self._check_all(list(dict.fromkeys([*urgent, *due])))
         return len(due)
@@ -93,7 +93,7 @@ class JoinChecker:
         while batches:
             batch = batches.popleft()
             try:
-                has_released |= await self._lanes.run(partial(self._check_batch, batch), budget_s=CALL_S)
+                has_released |= await self._lanes.run(partial(self._check_batch, batch), budget_s=_CALL_TIMEOUT_S)
             except (NotCommitted, CommitUnconfirmed) as error:
                 failure = failure or error
                 if len(batch) > 1:

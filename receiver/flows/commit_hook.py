@@ -100,7 +100,7 @@ class _PendingWrites:
         outcomes = list(self.outcomes.values())
         first_event = outcomes[0][0] if outcomes else self.awaitable_events[0]
         queue_id = first_event.queue_id
-        after_updates, follow_statements = await self._find_awaited_results(queue_id)
+        after_updates, repoint_statements = await self._find_awaited_results(queue_id)
         chord_updates = _chord_member_updates(outcomes)
         closed = {chord_join_id(chord_id) for _, outcome in outcomes for chord_id in outcome.closed}
         begun = {chord_join_id(chord.id) for _, outcome in outcomes for chord in outcome.chords}
@@ -111,7 +111,7 @@ class _PendingWrites:
         # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
         answers = await self._tx.together(
             *_state_statements(outcomes),
-            *follow_statements,
+            *repoint_statements,
             *changes.lock_statements(after_updates),
             *creation,
             *_step_statements(outcomes),
@@ -158,12 +158,12 @@ class _PendingWrites:
             for key in (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL)):
                 if key and (key not in events or should_update_member(events[key].state, event.state)):
                     events[key] = event
-        keys_to_follow = set()
+        keys_to_repoint = set()
         for key, event in events.items():
             is_resubmitted = key != event.key
             is_successful_retry = event.retry_of and event.state == SUCCEEDED
             if is_resubmitted or is_successful_retry:
-                keys_to_follow.add(key)
+                keys_to_repoint.add(key)
         updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
@@ -173,11 +173,11 @@ class _PendingWrites:
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
             if row_state == RowState.WAITING:
                 # The result came before the relay has written the task's id into its row, which `task.result` needs.
-                keys_to_follow.add(key)
-        return updates, [_follow_statement(key, events[key]) for key in sorted(keys_to_follow)]
+                keys_to_repoint.add(key)
+        return updates, [_repoint_statement(key, events[key]) for key in sorted(keys_to_repoint)]
 
 
-def _follow_statement(key: str, event: Event) -> BoundStatement:
+def _repoint_statement(key: str, event: Event) -> BoundStatement:
     """Return the statement that makes the outbox row with this key refer to the event's task."""
     task = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.POINT_TO_TASK, {**task, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}

@@ -60,9 +60,9 @@ _ASYNC_BODY_MESSAGE: Final = (
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
-    commits_end = collecting.current_collector() is not None
-    skips_announcement = (commits_end or not needs_value) and not success_listeners.has_listeners(task)
-    versions = hand_back_versions(message, commits_end=commits_end)
+    commits_outcome = collecting.current_collector() is not None
+    skips_announcement = (commits_outcome or not needs_value) and not success_listeners.has_listeners(task)
+    versions = hand_back_versions(message, commits_outcome=commits_outcome)
     return exactly_once.hand_back(task_id, versions, payload, quiet=skips_announcement)
 
 

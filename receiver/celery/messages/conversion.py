@@ -184,7 +184,7 @@ def build_submission(celery: Any, message: Message) -> Submission:
     shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     task = _to_submission(shared_handler, envelope.without_defaults(message), options, key)
     if runs_exactly_once:
-        versions = hand_back_versions(message, commits_end=_uses_our_backend(celery))
+        versions = hand_back_versions(message, commits_outcome=_uses_our_backend(celery))
         exactly_once.check_payload_fits(task.handler, versions, task.payload)
     return _compressed_if_long(task, message) if step_key else task
 
@@ -230,12 +230,12 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
     return None
 
 
-def hand_back_versions(message: Message, *, commits_end: bool) -> str:
+def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
 
-    `commits_end` says that the task's state and next steps will commit with its body.
+    `commits_outcome` says that the task's state and next steps will commit with its body.
     """
-    if commits_end:
+    if commits_outcome:
         return exactly_once.CELERY_WITH_END
     return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
 

@@ -43,7 +43,7 @@ _PLAINTEXT_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS i
 _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
-_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
+_CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 """The runs in all threads, for a thread that a task has started and that so lacks its context."""
 
@@ -55,14 +55,14 @@ def track_run(message: Message) -> Iterator[None]:
     call_secrecy = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
     run = call_secrecy or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
-    token = _RUN.set(run)
+    token = _CURRENT_RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
     try:
         with use_encryption_scope(run):
             yield
     finally:
         _RUNS_OF_PROCESS.discard(run)
-        _RUN.reset(token)
+        _CURRENT_RUN.reset(token)
 
 
 @contextmanager
@@ -92,7 +92,7 @@ def is_encrypted_run() -> bool:
 
 def is_state_encrypted() -> bool:
     """Whether a state that goes to the result backend now must be encrypted, also outside of any task."""
-    return is_encrypted_run() or (_RUN.get() is None and encrypts_all())
+    return is_encrypted_run() or (_CURRENT_RUN.get() is None and encrypts_all())
 
 
 def mark_if_task_is_encrypted(celery: Any, message: Message) -> Message:
