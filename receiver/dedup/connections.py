@@ -36,46 +36,48 @@ class Connection(Protocol):
         """Return the rows of a statement, if it has any."""
 
 
-def of_django() -> Connection:
+def default_django_connection() -> Connection:
     """Return the calling thread's connection to the receiver's database. Raises TypeError without Django."""
     if "django.db" not in sys.modules:
         raise TypeError("without Django, first_time needs a session or a connection, as in first_time(session, ...)")
-    return _OfDjango(sys.modules["django.db"].connections[database_alias()])
+    return _DjangoConnection(sys.modules["django.db"].connections[database_alias()])
 
 
-def of(given: Any) -> Connection:
+def wrap_connection(candidate: Any) -> Connection:
     """Return the connection that the caller has passed, or that of its session. Raises TypeError."""
-    if _is_a(given, "sqlalchemy.orm", "scoped_session"):
-        given = given()
-    if _is_a(given, "sqlalchemy.orm", "Session"):
+    if _is_instance(candidate, "sqlalchemy.orm", "scoped_session"):
+        candidate = candidate()
+    if _is_instance(candidate, "sqlalchemy.orm", "Session"):
         from receiver.receipts.default_bind import bind_of
 
-        given = given.connection(bind_arguments={"bind": bind_of(given)})
-    if _is_a(given, "sqlalchemy.engine", "Connection"):
-        return _OfSQLAlchemy(given)
-    if _is_a(given, "django.db.backends.base.base", "BaseDatabaseWrapper") or _is_a(
-        given, "django.utils.connection", "ConnectionProxy"
+        candidate = candidate.connection(bind_arguments={"bind": bind_of(candidate)})
+    if _is_instance(candidate, "sqlalchemy.engine", "Connection"):
+        return _SQLAlchemyConnection(candidate)
+    if _is_instance(candidate, "django.db.backends.base.base", "BaseDatabaseWrapper") or _is_instance(
+        candidate, "django.utils.connection", "ConnectionProxy"
     ):
-        return _OfDjango(given)
+        return _DjangoConnection(candidate)
     raise TypeError(
-        f"first_time takes the Session or the Connection that has your transaction, not a {type(given).__name__};"
+        f"first_time takes the Session or the Connection that has your transaction, not a {type(candidate).__name__};"
         " pass source and key by name"
     )
 
 
-def bridge_of(given: Any) -> Callable[[Callable[[Any], bool]], Awaitable[bool]] | None:
+def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[bool]] | None:
     """For an async session or connection, return its `run_sync`."""
-    if _is_a(given, "sqlalchemy.ext.asyncio", "async_scoped_session"):
-        given = given()
-    is_async = any(_is_a(given, "sqlalchemy.ext.asyncio", name) for name in ("AsyncSession", "AsyncConnection"))
-    return given.run_sync if is_async else None
+    if _is_instance(candidate, "sqlalchemy.ext.asyncio", "async_scoped_session"):
+        candidate = candidate()
+    is_async = any(
+        _is_instance(candidate, "sqlalchemy.ext.asyncio", name) for name in ("AsyncSession", "AsyncConnection")
+    )
+    return candidate.run_sync if is_async else None
 
 
-def _is_a(given: object, module: str, class_name: str) -> bool:
-    return isinstance(given, getattr(sys.modules.get(module), class_name, ()))
+def _is_instance(candidate: object, module: str, class_name: str) -> bool:
+    return isinstance(candidate, getattr(sys.modules.get(module), class_name, ()))
 
 
-class _OfDjango:
+class _DjangoConnection:
     def __init__(self, connection: Any) -> None:
         self._connection, self.is_sqlite = connection, _is_sqlite(connection.vendor)
         if not has_transaction(connection):
@@ -102,11 +104,11 @@ class _OfDjango:
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
         with self._connection.cursor() as cursor:
-            cursor.execute(_in_database(sql, self._database), values or None)
+            cursor.execute(_qualify_tables(sql, self._database), values or None)
             return list(cursor.fetchall()) if cursor.description else []
 
 
-class _OfSQLAlchemy:
+class _SQLAlchemyConnection:
     def __init__(self, connection: Any) -> None:
         self._connection, self.is_sqlite = connection, _is_sqlite(connection.dialect.name)
         if not self.is_sqlite and has_autocommit(connection):
@@ -131,7 +133,7 @@ class _OfSQLAlchemy:
         if self.is_sqlite:
             sql = re.sub(r"%\((\w+)\)s", r":\1", sql)
         else:
-            sql = _in_database(sql, self._connection.engine.url.database)
+            sql = _qualify_tables(sql, self._connection.engine.url.database)
         result = self._connection.exec_driver_sql(sql, values)
         return list(result) if result.returns_rows else []
 
@@ -143,7 +145,7 @@ def _is_sqlite(vendor: str) -> bool:
 
 
 @lru_cache(256)
-def _in_database(sql: str, database: str | None) -> str:
+def _qualify_tables(sql: str, database: str | None) -> str:
     """Keys stay in the configured database, even if the caller has changed to a tenant's."""
     return qualify_tables(sql, database.replace("%", "%%")) if database else sql
 

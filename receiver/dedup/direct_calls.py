@@ -17,25 +17,25 @@ def is_direct_call(caller: FrameType) -> bool:
     """Return False in another system's worker, which can run a task twice, and outside of any task."""
     if (state := sys.modules.get("celery._state")) is not None:
         if state.get_current_worker_task() is not None:
-            return all(running.request.is_eager or running.request.called_directly for running in _stack_of(state))
+            return all(task.request.is_eager or task.request.called_directly for task in _running_celery_tasks(state))
         if state.get_current_task() is not None:
             return True
     # Celery does not know of a call of `run`, of one through Flask's base class, or of a coroutine that is awaited.
     return any(_is_task(frame.f_globals.get(frame.f_code.co_name)) for frame, _ in traceback.walk_stack(caller))
 
 
-def _stack_of(state: Any) -> list[Any]:
+def _running_celery_tasks(state: Any) -> list[Any]:
     """Return Celery's running tasks. An eager call can be inside a task that a worker runs."""
     return list(state._task_stack.stack)  # noqa: SLF001 - only the innermost is public
 
 
-def _is_task(named: Any) -> bool:
-    """`named` is what a function's module has under the function's name."""
-    if any(isinstance(named, _task_class_of(module)) for module in _TASK_CLASSES):
+def _is_task(candidate: Any) -> bool:
+    """`candidate` is what a function's module has under the function's name."""
+    if any(isinstance(candidate, _task_class_of(module)) for module in _TASK_CLASSES):
         return True
-    if not any(isinstance(named, _task_class_of(module)) for module in _DJANGO_TASK_CLASSES):
+    if not any(isinstance(candidate, _task_class_of(module)) for module in _DJANGO_TASK_CLASSES):
         return False
-    return any(cls.__module__.endswith(_BACKENDS_WITHOUT_OTHER_WORKER) for cls in type(named.get_backend()).__mro__)
+    return any(cls.__module__.endswith(_BACKENDS_WITHOUT_OTHER_WORKER) for cls in type(candidate.get_backend()).__mro__)
 
 
 def _task_class_of(module: str) -> Any:

@@ -55,13 +55,13 @@ def first_time(
     else:
         record = Message(source, key, digest_of(content)).record
     if connection is _NOT_GIVEN:
-        return record(connections.of_django())
-    if (run_sync := connections.bridge_of(connection)) is not None:
-        return _Unawaited(lambda: run_sync(lambda plain: record(connections.of(plain))))
-    return record(connections.of(connection))
+        return record(connections.default_django_connection())
+    if (run_sync := connections.run_sync_of(connection)) is not None:
+        return _MustBeAwaited(lambda: run_sync(lambda plain: record(connections.wrap_connection(plain))))
+    return record(connections.wrap_connection(connection))
 
 
-class _Unawaited:
+class _MustBeAwaited:
     """A coroutine is always true, so `if first_time(...)` without `await` would let every copy through."""
 
     def __init__(self, start: Callable[[], Awaitable[bool]]) -> None:

@@ -22,8 +22,8 @@ class Message:
             raise TypeError(f"first_time: source must be a str, not {type(source).__name__}")
         self._source, self._key, self._content = _part_text(source, "source"), _key_text(key), content
         self._row = {
-            "source_hex": _hex_of(self._source, "source", messages.SOURCE_CHARACTERS),
-            "key_hex": _hex_of(self._key, "key", messages.KEY_CHARACTERS),
+            "source_hex": _checked_hex(self._source, "source", messages.SOURCE_CHARACTERS),
+            "key_hex": _checked_hex(self._key, "key", messages.KEY_CHARACTERS),
             "content": content,
         }
 
@@ -70,10 +70,12 @@ def _part_text(part: object, name: str) -> str:
     return str(part)
 
 
-def _hex_of(text: str, name: str, most: int) -> str:
+def _checked_hex(text: str, name: str, max_characters: int) -> str:
     """The length is checked here, because MySQL would cut a text outside of its strict mode."""
-    if len(text) > most:
-        raise ValueError(f"first_time: {name} has {len(text)} characters, but at most {most} fit; pass its digest")
+    if len(text) > max_characters:
+        raise ValueError(
+            f"first_time: {name} has {len(text)} characters, but at most {max_characters} fit; pass its digest"
+        )
     try:
         return text.encode().hex()
     except UnicodeEncodeError:

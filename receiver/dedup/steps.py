@@ -30,7 +30,7 @@ class Step:
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
         self._key = values.key_text(key[0], "first_time") if key else ""
         self._note = Note(function=None if key else identity_of_frame(caller), content=content)
-        self._place = caller.f_code, caller.f_lineno
+        self._call_site = caller.f_code, caller.f_lineno
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
         # The inbox applies a result function once, and nothing repeats a direct call.
@@ -45,7 +45,7 @@ class Step:
         # Otherwise, a transaction that records a failure would take the receipt that the work has rolled back.
         if not self._key and self._follows_failure:
             raise logged_error(f"first_time got no key while an exception is being handled; {_GIVE_KEYS}")
-        if not self._key and run.places_without_key.setdefault(run.scope, self._place) != self._place:
+        if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
         run.check_before_call(is_step=bool(self._key))
         return self._insert(run, connection, self._key, self._note)
@@ -61,9 +61,9 @@ class Step:
         found = {found_step: (attempt_id, value) for found_step, attempt_id, value in rows}
         stored = Note.parse(found.get(receipts.note_step_of(step), (None, None))[1])
         is_own = found[step][0] == run.context.attempt_id
-        if own_key := note.own_key_beside(stored, is_retry=run.is_retry and not is_own):
+        if own_key := note.separate_key(stored, is_retry=run.is_retry and not is_own):
             return self._insert(run, connection, own_key, Note(content=note.content))
-        if is_own or not run.finished.use(step):
+        if is_own or not run.receipt_cache.mark_used(step):
             raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"

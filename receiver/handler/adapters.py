@@ -11,9 +11,9 @@ ADAPTERS: Final[list[Callable[[object], object | None]]] = []
 """Each returns the handler that stands for an object, or None. `receiver.app.extension.register` adds them."""
 
 
-def as_handler(found: Any) -> Any:
+def as_handler(candidate: Any) -> Any:
     """Return the handler that stands for a framework's object, and anything else as it is. Raises SettingsError."""
     for adapt in ADAPTERS:
-        if (handler := adapt(found)) is not None:
+        if (handler := adapt(candidate)) is not None:
             return handler
-    return found
+    return candidate

@@ -2,7 +2,7 @@
 
 The proof is that Python frees a coroutine which has never run, because one that is still reachable may be awaited
 later. Python frees it at once, unless a reference cycle holds it, as the traceback of a caught error often does.
-`free_forgotten` then runs the garbage collector before the COMMIT.
+`collect_unawaited_coroutines` then runs the garbage collector before the COMMIT.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Mistake, MistakeKind
-from receiver.handler.transaction import SyncTransaction, Transaction, call_of, young_collections
+from receiver.handler.transaction import SyncTransaction, Transaction, call_of, count_gc_promotions
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
 """Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
 
-_owners: Final[dict[int, CallScope]] = {}
-"""While `free_forgotten` runs the collector, this has the call of each suspect coroutine, by its id."""
+_call_by_coroutine_id: Final[dict[int, CallScope]] = {}
+"""While `collect_unawaited_coroutines` runs the collector, this has the call of each suspect coroutine, by its id."""
 
 
 @cache
-def watch_awaits() -> None:
+def install_unawaited_hook() -> None:
     """Replace the function that Python calls when it frees a coroutine that has never run, once per process."""
     # A filter of warnings could be switched off by the application, and would not get the coroutine.
     hooks: Any = warnings
@@ -45,7 +45,7 @@ def watch_awaits() -> None:
     def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
         arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
         given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
-        call = given[0] if given else _owners.get(id(coroutine), CURRENT_CALL.get())
+        call = given[0] if given else _call_by_coroutine_id.get(id(coroutine), CURRENT_CALL.get())
         harmless = coroutine.__qualname__ in _HARMLESS
         if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
             warn(coroutine)
@@ -58,26 +58,30 @@ def watch_awaits() -> None:
     hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
 
 
-def free_forgotten(call: CallScope) -> None:
+def collect_unawaited_coroutines(call: CallScope) -> None:
     """Free the coroutines of a call that only garbage refers to. Call this when its function has returned.
 
     A collection can take long, so it needs a suspect. After a usual handler, none is even looked for.
     """
-    if call.dbapi.failure is None and (held := call.still_held()) and (suspects := _suspects(call, held)):
-        _owners.update(dict.fromkeys(suspects, call))
+    if (
+        call.dbapi.failure is None
+        and (held := call.ids_referenced_elsewhere())
+        and (suspects := _find_suspects(call, held))
+    ):
+        _call_by_coroutine_id.update(dict.fromkeys(suspects, call))
         try:
             Context().run(gc.collect)  # outside of any call, which would be blamed for the garbage of others
         finally:
-            for one in suspects:
-                _owners.pop(one, None)
+            for coroutine_id in suspects:
+                _call_by_coroutine_id.pop(coroutine_id, None)
 
 
-def _suspects(call: CallScope, held: set[int]) -> set[int]:
-    """Return the ids of the unstarted coroutines that refer to an object in `held`, or share a frame with one."""
-    generations = (0, 1) if young_collections() == call.collections else (0, 1, 2)
+def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
+    """Return the ids of the unstarted coroutines that refer to an object in `held_ids`, or share a frame with one."""
+    generations = (0, 1) if count_gc_promotions() == call.gc_promotions_at_start else (0, 1, 2)
     unstarted = {
         id(one): one
-        for one in list(_instances(CoroutineType, generations))
+        for one in list(_iter_gc_objects(CoroutineType, generations))
         if getcoroutinestate(one) == CORO_CREATED and one.__qualname__ not in _HARMLESS
     }
     if unstarted:
@@ -85,14 +89,14 @@ def _suspects(call: CallScope, held: set[int]) -> set[int]:
             unstarted.pop(id(task.get_coro()), None)
     if not unstarted:
         return set()
-    found = {key for key, one in unstarted.items() if held & _contents(one)}
-    for frame in list(_instances(FrameType, generations)):
-        if not held.isdisjoint(map(id, gc.get_referents(frame))):  # only a finished frame shows its variables here
-            found |= unstarted.keys() & _contents(frame)
+    found = {key for key, one in unstarted.items() if held_ids & _referenced_ids(one)}
+    for frame in list(_iter_gc_objects(FrameType, generations)):
+        if not held_ids.isdisjoint(map(id, gc.get_referents(frame))):  # only a finished frame shows its variables here
+            found |= unstarted.keys() & _referenced_ids(frame)
     return found
 
 
-def _instances(kind: type, generations: Sequence[int]) -> Iterator[Any]:
+def _iter_gc_objects(cls: type, generations: Sequence[int]) -> Iterator[Any]:
     """Iterate over the collector's objects of one class. Pass the result directly to `list`.
 
     No Python code runs meanwhile, and so no other thread. That could be building a tuple, which fails while anything
@@ -101,18 +105,22 @@ def _instances(kind: type, generations: Sequence[int]) -> Iterator[Any]:
     objects: list[Any] = []
     # A loop would be Python code, so lazy iterators do the steps. `extend` returns None, which `filter` drops.
     fill: Iterator[Any] = filter(None, map(objects.extend, map(gc.get_objects, generations)))
-    choose = compress(objects, map(is_, map(type, objects), repeat(kind)))
+    choose = compress(objects, map(is_, map(type, objects), repeat(cls)))
     # The list also contains itself. Unless it is cleared, that cycle keeps every object alive until a collection.
     clear: Iterator[Any] = iter(objects.clear, None)
     return chain(fill, choose, clear)  # the first and the last step yield nothing
 
 
-def _contents(holder: object) -> set[int]:
+def _referenced_ids(holder: object) -> set[int]:
     """Return the ids of the variables of a frame or coroutine, and of their items and attributes."""
-    found: set[int] = set()
+    ids: set[int] = set()
     layer = [holder]
     for _ in ("variables", "items or __dict__", "attributes"):
         layer = gc.get_referents(*layer)
-        found.update(map(id, layer))
-        layer = [one for one in layer if not issubclass(type(one), type | FunctionType | ModuleType | FrameType)]
-    return found
+        ids.update(map(id, layer))
+        layer = [
+            referent
+            for referent in layer
+            if not issubclass(type(referent), type | FunctionType | ModuleType | FrameType)
+        ]
+    return ids

@@ -1,6 +1,6 @@
 """Follow the work that a handler hands to a thread or to a pool, which do not pass on its context variables.
 
-Only `HANDED` is passed on. With the whole context, a thread would also get Django's lent connection and the
+Only `BACKGROUND_WORK` is passed on. With the whole context, a thread would also get Django's lent connection and the
 application's own variables, and so behave differently than it does outside of a handler.
 """
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from receiver.handler.transaction import CallScope
 
-HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default=None)
+BACKGROUND_WORK: Final[ContextVar[BackgroundWork | None]] = ContextVar("receiver_handed", default=None)
 """Marks the running code as work that a handler has handed to a thread or a pool.
 
 A thread-local value would be wrong. A worker thread of anyio that a handler has started later serves other callers. It
@@ -32,23 +32,23 @@ runs each job in the caller's context, so those jobs do not see this variable.
 """
 
 
-class Handed:
+class BackgroundWork:
     """Work that `call` has handed over: one job of a pool, or a whole thread. `lines` is the stack at that moment."""
 
     def __init__(self, call: CallScope) -> None:
         self.call = call
-        self.lines = lines_of(sys._getframe())  # noqa: SLF001 - documented
+        self.lines = stack_lines(sys._getframe())  # noqa: SLF001 - documented
 
     def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        """Call a function while `HANDED` is set to this object."""
-        token = HANDED.set(self)
+        """Call a function while `BACKGROUND_WORK` is set to this object."""
+        token = BACKGROUND_WORK.set(self)
         try:
             return function(*arguments, **options)
         finally:
-            HANDED.reset(token)
+            BACKGROUND_WORK.reset(token)
 
 
-def lines_of(innermost: FrameType | None) -> list[str]:
+def stack_lines(innermost: FrameType | None) -> list[str]:
     """Return a stack as `file:number`, outermost call first, without the code that runs the event loop."""
     stack = () if innermost is None else walk_stack(innermost)
     inside = takewhile(lambda one: one[0].f_globals.get("__name__") != "asyncio.events", stack)
@@ -56,45 +56,45 @@ def lines_of(innermost: FrameType | None) -> list[str]:
 
 
 @cache
-def watch_threads() -> None:
-    """Patch `ThreadPoolExecutor.submit` and `Thread.start`, once per process, to set `HANDED` in a handler's work."""
+def install_thread_hooks() -> None:
+    """Patch `ThreadPoolExecutor.submit` and `Thread.start`, once per process, to set `BACKGROUND_WORK` in a handler's work."""
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
     start = Thread.start
 
     @wraps(submit)
     def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
         # Python 3.14 has a subclass that pickles its jobs for other interpreters.
-        if (call := _running()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
-            arguments = (Handed(call).run, *arguments)
+        if (call := _active_call()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
+            arguments = (BackgroundWork(call).run, *arguments)
         return submit(pool, *arguments, **options)
 
     @wraps(start)
     def start_marked(self: Thread) -> None:
-        if (call := _running()) is not None and self.name != THREAD_NAME and self.ident is None:
+        if (call := _active_call()) is not None and self.name != THREAD_NAME and self.ident is None:
             # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
-                _mark(self, Handed(call))
+                _mark_thread(self, BackgroundWork(call))
         start(self)
 
     ThreadPoolExecutor.submit = submit_marked  # type: ignore[method-assign,assignment]
     Thread.start = start_marked  # type: ignore[method-assign]
 
 
-def _running() -> CallScope | None:
+def _active_call() -> CallScope | None:
     call = CURRENT_CALL.get()
-    if call is None and (handed := HANDED.get()) is not None:
-        call = handed.call
+    if call is None and (work := BACKGROUND_WORK.get()) is not None:
+        call = work.call
     return None if call is None or call.dbapi.ended else call
 
 
-def _mark(thread: Thread, handed: Handed) -> None:
+def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
     run, members = thread.run, vars(thread)
-    own = {"run": run} if "run" in members else {}
+    instance_override = {"run": run} if "run" in members else {}
 
-    def marked(*_: object) -> None:  # Sentry's hook passes the thread
+    def run_marked(*_: object) -> None:  # Sentry's hook passes the thread
         del members["run"]  # this breaks the reference cycle between the thread and this function
-        members.update(own)
-        handed.run(run)
+        members.update(instance_override)
+        work.run(run)
 
-    members["run"] = marked
+    members["run"] = run_marked

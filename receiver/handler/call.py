@@ -34,7 +34,7 @@ from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler import running
 from receiver.handler.adapters import as_handler
-from receiver.handler.awaits import free_forgotten
+from receiver.handler.awaits import collect_unawaited_coroutines
 from receiver.handler.current import BEFORE_CALL_HOOKS, CURRENT_CALL
 from receiver.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
 from receiver.handler.ending import run_outcome_callbacks
@@ -42,9 +42,9 @@ from receiver.handler.function import UserFunction, why_not_a_handler
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
-from receiver.handler.router import NoRoute, Router, concluder_of, line_of_router, route, shown_to
+from receiver.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
 from receiver.handler.transaction import OnResult, Transaction, begin_call
-from receiver.handler.watch import late_write, watch
+from receiver.handler.watch import install_hooks, report_late_write
 from receiver.inbox.outcome import HandlerFailed
 from receiver.records.outbox.inserts import outbox_advice
 
@@ -60,13 +60,13 @@ __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handl
 
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
-_MOVED_MOST: Final = 3
+_MAX_MOVES: Final = 3
 """How often a call is repeated at most because a function ran in the wrong place; see `running`.
 
 A function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
 
-_NOT_THEIRS: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
+_LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
 _NEEDS_APP: Final = (
     'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
     " that app, the ORM's writes can be applied twice"
@@ -78,16 +78,16 @@ _log: Final = get_logger(__name__)
 def load_handler(name: str) -> OnResult:
     """Import the function `package.module:function`, also from the current folder. Raises SettingsError."""
     try:
-        found = as_handler(load_named(name))
+        handler = as_handler(load_named(name))
     except NotFound as error:
         # The obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
         needs_app = type(error.error).__name__ == "AppRegistryNotReady"
         raise SettingsError(HANDLER_VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
-    if problem := why_not_a_handler(found):
+    if problem := why_not_a_handler(handler):
         raise SettingsError(HANDLER_VARIABLE, problem)
-    if isinstance(found, Router):
-        found.discover()
-    return cast("OnResult", found)
+    if isinstance(handler, Router):
+        handler.discover()
+    return cast("OnResult", handler)
 
 
 class Handler:
@@ -98,7 +98,7 @@ class Handler:
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
-        self._conclude = concluder_of(handler) if isinstance(handler, Router) else None
+        self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Group the events into calls: one for each event, and one for all events of a batch function.
@@ -132,38 +132,38 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
-        secrecy = EncryptionScope()
+        encryption = EncryptionScope()
         if isinstance(self._target, Router):
             try:
-                with use_encryption_scope(secrecy):
-                    events = shown_to(self._target, events)
+                with use_encryption_scope(encryption):
+                    events = prepare_events(self._target, events)
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
-                raise _failed(function, events[0], error) from None
-        watch()
+                raise _to_handler_failed(function, events[0], error) from None
+        install_hooks()
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
-            call.context.run(ENCRYPTION_SCOPE.set, secrecy)
+            call.context.run(ENCRYPTION_SCOPE.set, encryption)
             call.strict, call.moved = isinstance(self._target, Router), moved
-            call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
-            raised, caught = await _in_own_task(call, function, events, waiting)
-            if call.misplaced is None or transaction.failure is not None or len(moved) == _MOVED_MOST:
+            call.dbapi.on_late, call.dbapi.undoable = partial(report_late_write, call, function), undoable
+            raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
+            if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
             await call.dbapi.undo()
             moved.update([call.misplaced])
-        database = transaction.failure
-        if database is not None and database.kind.is_transient and database.reason != CANCELLED:
-            raise database
-        for failure in (raised, caught, database):
+        database_failure = transaction.failure
+        if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
+            raise database_failure
+        for failure in (raised, recorded_failure, database_failure):
             if failure is not None:
-                raise _failed(function, events[0], failure)
+                raise _to_handler_failed(function, events[0], failure)
         await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write what follows from the events. Raises StatementFailed. Safe to cancel."""
-        if self._conclude is not None:
-            await self._conclude(transaction, events, replayed=self._is_replay_of(events))
+        if self._write_follow_ups is not None:
+            await self._write_follow_ups(transaction, events, replayed=self._is_replay_of(events))
 
     def _is_replay_of(self, _events: Sequence[Event]) -> bool:
         """Whether the handler has had one of these events before a restore."""
@@ -192,7 +192,7 @@ class Handler:
             raise HandlerFailed(event.event_id, name, line, None, str(error), error) from None
 
 
-async def _in_own_task(
+async def _run_in_own_task(
     call: CallScope, function: UserFunction, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
     """Run the function in a new asyncio task. Return its exception and the result of `CallScope.end`; each can be None.
@@ -218,26 +218,26 @@ async def _in_own_task(
 
     caller = asyncio.current_task()
     assert caller is not None
-    cancelling, returned = caller.cancelling(), False
+    cancellations_before, returned = caller.cancelling(), False
     call.task = asyncio.create_task(run(), name="receiver-handler", context=call.context)
     try:
         raised = await call.task
         if returned := raised is None:
-            free_forgotten(call)
+            collect_unawaited_coroutines(call)
     except asyncio.CancelledError as cancelled:
         raised = cancelled
     finally:
         call.task = None
         try:
-            caught = await call.end(returned=returned)
+            recorded_failure = await call.end(returned=returned)
         finally:
             waiting.append(call) if call.outcome_callbacks else call.close()
-    if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancelling:
+    if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancellations_before:
         raise raised
-    return raised, caught
+    return raised, recorded_failure
 
 
-def _failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:
+def _to_handler_failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig
@@ -255,6 +255,6 @@ def _failed(function: UserFunction, event: Event, failure: BaseException) -> Han
     if errno is not None:
         reason = reason or outbox_advice(cause) or meaning(errno)
     line, module = line_of(failure), module_of(failure)
-    if module is None or f"{module}.".startswith(_NOT_THEIRS):
+    if module is None or f"{module}.".startswith(_LIBRARY_MODULES):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)

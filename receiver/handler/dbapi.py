@@ -31,14 +31,14 @@ if TYPE_CHECKING:
     from orbit.mysql.connection.session import Application
     from orbit.mysql.transaction import Transaction
 
-    _Sent: TypeAlias = tuple[Result, Savepoint | None]
+    _ResultAndSavepoint: TypeAlias = tuple[Result, Savepoint | None]
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
 OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
 """The open savepoints that the running code has set, or has inherited from the code that started it."""
 
-_tables: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
+_column_type_cache: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
 """A cache of column types. It lasts one transaction, so that a migration of the user's tables needs no restart."""
 
 
@@ -70,9 +70,9 @@ class GuardedConnection(PoolProxiedConnection):
     """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
     `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
-    `on_late` is called for each statement that comes after `end`. `blocking` is true once a plain function has used its
+    `on_late` is called for each statement that comes after `end`. `is_used_by_thread` is true once a plain function has used its
     SyncTransaction in a thread. If `undoable` is true, a savepoint precedes the first statement, so that the call can
-    be undone and repeated. `told` is true once the real transaction has ended and SQLAlchemy and Django are being told
+    be undone and repeated. `is_reporting_outcome` is true once the real transaction has ended and SQLAlchemy and Django are being told
     so; `commit` is then no longer refused.
     """
 
@@ -82,12 +82,12 @@ class GuardedConnection(PoolProxiedConnection):
         self.loop = asyncio.get_running_loop()
         self.transaction = transaction
         self._encoders = values.encoders(backslashes=not application.doubles_quotes)
-        self._turn = asyncio.Lock()
-        self._running = 0
-        self._for_threads: set[asyncio.Task[Any]] = set()
+        self._statement_lock = asyncio.Lock()
+        self._pending_statements = 0
+        self._thread_tasks: set[asyncio.Task[Any]] = set()
         self._info: dict[Any, Any] = {}
         self.dbapi_connection = self.driver_connection = self
-        self.ended = self.blocking = self.told = self.undoable = self._sent = False
+        self.ended = self.is_used_by_thread = self.is_reporting_outcome = self.undoable = self._has_sent_sql = False
         self.failure: Exception | None = None
         self.on_late: Callable[[], object] = lambda: None
 
@@ -113,13 +113,13 @@ class GuardedConnection(PoolProxiedConnection):
 
     def escape(self, value: object) -> str:
         """Return a value as an SQL literal. A datetime with a zone may get a marker; see `timestamps`."""
-        if isinstance(value, values.Listed):
-            return ", ".join(map(self.escape, value.values)) or values.NOTHING
-        written: str = converters.escape_item(value, "utf8mb4", self._encoders)
+        if isinstance(value, values.ExpandedList):
+            return ", ".join(map(self.escape, value.values)) or values.EMPTY_LIST_SQL
+        literal: str = converters.escape_item(value, "utf8mb4", self._encoders)
         if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
             in_utc = not offset and self.transaction.time_zone in {None, "+00:00"}
-            return written if in_utc else timestamps.add_marker(written, value)
-        return written
+            return literal if in_utc else timestamps.add_marker(literal, value)
+        return literal
 
     literal = escape
 
@@ -133,7 +133,7 @@ class GuardedConnection(PoolProxiedConnection):
                 try:
                     sent = await_only(self._send(sql))
                 except MissingGreenlet as error:
-                    if self.blocking:  # an async function was given the blocking session, and may catch this
+                    if self.is_used_by_thread:  # an async function was given the blocking session, and may catch this
                         self.fail(error)
                     raise
             else:
@@ -141,14 +141,14 @@ class GuardedConnection(PoolProxiedConnection):
             if sent is not None:
                 result, savepoint = sent
                 if savepoint is not None:
-                    OPEN_SAVEPOINTS.set((*(one for one in OPEN_SAVEPOINTS.get() if not one.released), savepoint))
+                    OPEN_SAVEPOINTS.set((*(outer for outer in OPEN_SAVEPOINTS.get() if not outer.released), savepoint))
                 return result
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
-    def _send_from_thread(self, sql: str) -> _Sent | None:
+    def _send_from_thread(self, sql: str) -> _ResultAndSavepoint | None:
         """Block until the event loop has run `_send`. `asyncio.run_coroutine_threadsafe` does the same, but is slow."""
-        done: queue.SimpleQueue[asyncio.Task[_Sent | None]] = queue.SimpleQueue()
+        done: queue.SimpleQueue[asyncio.Task[_ResultAndSavepoint | None]] = queue.SimpleQueue()
         self.loop.call_soon_threadsafe(
             lambda: self.loop.create_task(self._send_for_thread(sql)).add_done_callback(done.put)
         )
@@ -157,23 +157,23 @@ class GuardedConnection(PoolProxiedConnection):
         except asyncio.CancelledError:
             raise futures.CancelledError from None  # an Exception, so that the thread's code cleans up as after others
 
-    async def _send_for_thread(self, sql: str) -> _Sent | None:
+    async def _send_for_thread(self, sql: str) -> _ResultAndSavepoint | None:
         task = asyncio.current_task()
         assert task is not None
-        self._for_threads.add(task)
+        self._thread_tasks.add(task)
         try:
             return await self._send(sql)
         finally:
-            self._for_threads.discard(task)
+            self._thread_tasks.discard(task)
 
-    async def _send(self, sql: str) -> _Sent | None:
+    async def _send(self, sql: str) -> _ResultAndSavepoint | None:
         """Check and run one statement at a time. Return its result, and the savepoint that it has set, if any.
 
         Return None if the call has ended while the statement was waiting for the earlier ones.
         """
-        self._running += 1
+        self._pending_statements += 1
         try:
-            async with self._turn:
+            async with self._statement_lock:
                 if self.ended:
                     return None
                 try:
@@ -181,31 +181,31 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
-                data = (await self._with_moments(sql) if timestamps.MARK in sql else sql).encode()
+                data = (await self._convert_timestamps(sql) if timestamps.MARK in sql else sql).encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")
-                if self.undoable and not self._sent:
+                if self.undoable and not self._has_sent_sql:
                     await self.transaction.run_as_application(b"SAVEPOINT `before call`")
-                self._sent = True
+                self._has_sent_sql = True
                 return await self.transaction.run_as_application(data), savepoint
         finally:
-            self._running -= 1
+            self._pending_statements -= 1
 
-    async def _with_moments(self, sql: str) -> str:
-        statement, known = (
+    async def _convert_timestamps(self, sql: str) -> str:
+        statement, cache = (
             timestamps.MarkedStatement(sql, self.guard.quoted_or_comment),
-            _tables.setdefault(self.transaction, {}),
+            _column_type_cache.setdefault(self.transaction, {}),
         )
-        if (names := statement.names) not in known:
+        if (names := statement.names) not in cache:
             tables: dict[str, dict[str, str]] = {}
-            for table, column, kind in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
-                tables.setdefault(table, {})[column] = kind
-            known[names] = tables
-        return statement.text(known[names])
+            for table, column, data_type in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
+                tables.setdefault(table, {})[column] = data_type
+            cache[names] = tables
+        return statement.text(cache[names])
 
     def commit(self) -> None:
-        if not self.told:
+        if not self.is_reporting_outcome:
             self.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
 
     def rollback(self) -> None:
@@ -236,16 +236,16 @@ class GuardedConnection(PoolProxiedConnection):
         Safe to cancel: only that wait is given up.
         """
         self.ended = True
-        if self._running:
+        if self._pending_statements:
             self.fail(NotAllowed("the handler returned before its statement had ended: await every task"))
-        if self._for_threads:
-            for task in self._for_threads:
+        if self._thread_tasks:
+            for task in self._thread_tasks:
                 task.cancel()
-            await asyncio.wait(self._for_threads)
+            await asyncio.wait(self._thread_tasks)
 
     async def undo(self) -> None:
         """Take back all that an ended call has sent. Raises NeedsSavepoint unless it is `undoable`. Safe to cancel."""
-        if self._sent:
+        if self._has_sent_sql:
             if not self.undoable:
                 raise NeedsSavepoint
             await self.transaction.run_as_application(b"ROLLBACK TO `before call`")

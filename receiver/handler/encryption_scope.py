@@ -23,21 +23,21 @@ ENCRYPTION_SCOPE: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiv
 
 
 @contextmanager
-def use_encryption_scope(secrecy: EncryptionScope) -> Iterator[EncryptionScope]:
+def use_encryption_scope(scope: EncryptionScope) -> Iterator[EncryptionScope]:
     """Run a block as a part of that run or call."""
-    token = ENCRYPTION_SCOPE.set(secrecy)
+    token = ENCRYPTION_SCOPE.set(scope)
     try:
-        yield secrecy
+        yield scope
     finally:
         ENCRYPTION_SCOPE.reset(token)
 
 
 def note_decrypted() -> None:
     """Record that the running task or result function has got decrypted data."""
-    if (secrecy := ENCRYPTION_SCOPE.get()) is not None:
-        secrecy.is_encrypted = True
+    if (scope := ENCRYPTION_SCOPE.get()) is not None:
+        scope.is_encrypted = True
 
 
 def has_decrypted() -> bool:
     """Whether the running task or result function has got decrypted data."""
-    return (secrecy := ENCRYPTION_SCOPE.get()) is not None and secrecy.is_encrypted
+    return (scope := ENCRYPTION_SCOPE.get()) is not None and scope.is_encrypted

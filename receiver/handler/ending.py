@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
     from receiver.inbox.calls import TransactionOutcome
 
-CALLBACK_S: Final = 30.0
+CALLBACK_TIMEOUT_S: Final = 30.0
 """How long the receiver waits for a callback. After that, a callback in a thread runs on, but nobody waits for it."""
-IN_DOUBT_S: Final = 1.0
+IN_DOUBT_TIMEOUT_S: Final = 1.0
 """How long the receiver waits for a callback after an unconfirmed COMMIT.
 
 Django's callback then blocks until the old MySQL session can no longer commit, and should not hold up the retry.
@@ -30,44 +30,48 @@ Django's callback then blocks until the old MySQL session can no longer commit, 
 _log: Final = get_logger(__name__)
 
 
-async def run_outcome_callbacks(calls: Sequence[CallScope], ending: TransactionOutcome) -> None:
+async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: TransactionOutcome) -> None:
     """Run the `outcome_callbacks` callbacks of the calls, in order. Their errors are logged, and not raised.
 
     If this is cancelled, the remaining callbacks are skipped, as they are when the process dies.
     """
-    left = len(calls)
+    calls_left = len(calls)
     try:
         for call in calls:
-            call.dbapi.told = True
-            for step, in_thread in call.outcome_callbacks:
-                await _run(call, partial(_guarded, step, ending), ending, in_thread=in_thread)
-            left -= 1
+            call.dbapi.is_reporting_outcome = True
+            for callback, in_thread in call.outcome_callbacks:
+                await _run_callback(
+                    call, partial(_call_and_log_errors, callback, outcome), outcome, in_thread=in_thread
+                )
+            calls_left -= 1
     except (NotAllowed, RuntimeError) as no_thread:
-        _log.error("on_commit callbacks not run", reason=str(no_thread), calls=left)
+        _log.error("on_commit callbacks not run", reason=str(no_thread), calls=calls_left)
     except asyncio.CancelledError:
-        _log.error("on_commit callbacks not run", reason="the receiver is stopping", calls=left)
+        _log.error("on_commit callbacks not run", reason="the receiver is stopping", calls=calls_left)
         raise
 
 
-async def _run(call: CallScope, step: Callable[[], None], ending: TransactionOutcome, *, in_thread: bool) -> None:
+async def _run_callback(
+    call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
+) -> None:
     context = call.context.copy()
     try:
-        async with asyncio.timeout(IN_DOUBT_S if ending.committed is None else CALLBACK_S):
+        async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):
             if not in_thread:
-                await asyncio.create_task(greenlet_spawn(step), name="receiver-handler", context=context)
-            elif call.thread.busy:  # the handler has run out of time, and still uses the same objects
-                call.thread.add(partial(context.run, step))
+                await asyncio.create_task(greenlet_spawn(callback), name="receiver-handler", context=context)
+            elif call.thread.is_busy:  # the handler has run out of time, and still uses the same objects
+                call.thread.add(partial(context.run, callback))
             else:
-                await call.thread.run(partial(context.run, step))
+                await call.thread.run(partial(context.run, callback))
     except TimeoutError:
-        if ending.committed is not None:
-            _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_S:.0f} s")
+        if outcome.committed is not None:
+            _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_TIMEOUT_S:.0f} s")
 
 
-def _guarded(step: Callable[[TransactionOutcome], object], ending: TransactionOutcome) -> None:
+def _call_and_log_errors(callback: Callable[[TransactionOutcome], object], outcome: TransactionOutcome) -> None:
     CURRENT_CALL.set(None)  # a callback is not part of the transaction, and may write through any connection
     try:
-        step(ending)
+        callback(outcome)
     except asyncio.CancelledError:
         raise
     except BaseException as error:  # noqa: BLE001 - the outcome is final, and the callbacks of other events must run

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 def on_error(context: ExceptionContext) -> None:
     """Make a DBAPIError a StatementFailed too. This listens to `handle_error`, so it covers both Core and the ORM."""
     if isinstance(context.sqlalchemy_exception, DBAPIError):
-        _extend(context.sqlalchemy_exception)
+        _make_statement_failed(context.sqlalchemy_exception)
 
 
-def _extend(error: Any) -> Any:
+def _make_statement_failed(error: Any) -> Any:
     # The object stays the same, because SQLAlchemy and other listeners already have it.
-    error.__class__ = _both(error.__class__)
+    error.__class__ = _combined_class(error.__class__)
     error.errno = errno_of(error.orig)
     # Without a number, the driver has refused a value, such as NaN.
     error.kind = Kind.DATA if error.errno is None else classify(Stage.WORKING, error.errno)
@@ -35,7 +35,7 @@ def _extend(error: Any) -> Any:
 
 
 @cache
-def _both(original: type[DBAPIError]) -> type:
+def _combined_class(original: type[DBAPIError]) -> type:
     """Return a subclass of `original` and StatementFailed, with the name, module and message of `original`."""
 
     def reduce(error: DBAPIError) -> tuple[object, ...]:
@@ -43,11 +43,11 @@ def _both(original: type[DBAPIError]) -> type:
         reduced = original.__reduce__(error)
         assert isinstance(reduced, tuple)
         _, arguments, *state = reduced
-        return _restore, (original, arguments), *state
+        return _unpickle, (original, arguments), *state
 
     members = {"__module__": original.__module__, "__reduce__": reduce}
     return type(original.__name__, (original, StatementFailed), members)
 
 
-def _restore(original: type[DBAPIError], arguments: tuple[Any, ...]) -> Any:
-    return _extend(original(*arguments))
+def _unpickle(original: type[DBAPIError], arguments: tuple[Any, ...]) -> Any:
+    return _make_statement_failed(original(*arguments))

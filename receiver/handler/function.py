@@ -17,14 +17,14 @@ def is_handler_named(handler: object, name: str) -> bool:
     return is_named(handler, name) or is_named(getattr(handler, "celery", None), name)
 
 
-def why_not_a_handler(found: object) -> str:
-    """Return why `found` cannot be a handler, or an empty string if it can."""
-    if not callable(found):
+def why_not_a_handler(candidate: object) -> str:
+    """Return why `candidate` cannot be a handler, or an empty string if it can."""
+    if not callable(candidate):
         return "is not a function"
-    if functions.yields(found):
+    if functions.yields(candidate):
         return "must not have `yield`, because a call would run nothing of it"
     try:
-        inspect.signature(found, follow_wrapped=False).bind(None, None)
+        inspect.signature(candidate, follow_wrapped=False).bind(None, None)
     except TypeError:
         return "must take two arguments: the transaction and the event"
     except ValueError:

@@ -15,14 +15,12 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-_CHANGES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
-_ALLOWED: Final = frozenset(
-    {*_CHANGES, "SELECT", "WITH", "TABLE", "VALUES", "DO", "SHOW", "DESCRIBE", "DESC", "EXPLAIN"}
-)
+_DML: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
+_ALLOWED: Final = frozenset({*_DML, "SELECT", "WITH", "TABLE", "VALUES", "DO", "SHOW", "DESCRIBE", "DESC", "EXPLAIN"})
 
 WHY_NO_COMMIT: Final = "the receiver ends the transaction: return to commit, raise to roll back, or use begin_nested()"
 _DDL: Final = "DDL commits the transaction: change tables in a migration"
-_REASONS: Final = {
+_REFUSAL_REASONS: Final = {
     **dict.fromkeys(("COMMIT", "ROLLBACK", "BEGIN", "START", "XA"), WHY_NO_COMMIT),
     **dict.fromkeys(("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"), _DDL),
     "CALL": "a procedure can commit the transaction: run its statements, or make it a stored function",
@@ -35,13 +33,13 @@ _SAVEPOINT: Final = re.compile(
     r"\s+`?(?P<name>\w+)`?",
     re.ASCII,
 )
-_WRITES: Final = frozenset({*_CHANGES, "CALL", "LOAD", "TRUNCATE"})
+_WRITES: Final = frozenset({*_DML, "CALL", "LOAD", "TRUNCATE"})
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
-_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
+_INTO_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
 _PLAIN_NAME: Final = re.compile(r"`\w+`", re.ASCII)
-_PLAIN_VERSIONED: Final = re.compile(r"/\*![\w\s]*\*/")
+_PLAIN_VERSIONED_COMMENT: Final = re.compile(r"/\*![\w\s]*\*/")
 
 
 class NotAllowed(ValueError):
@@ -62,12 +60,12 @@ class Advice(str):
 class Savepoint:
     """A savepoint that the handler has set.
 
-    `unflushed` is what `Guard.unflushed` returned when the savepoint was set. `shared` is true once a task or thread
+    `unflushed` is what `Guard.unflushed` returned when the savepoint was set. `has_outside_write` is true once a task or thread
     that is not inside the savepoint has written, because a rollback would then undo that write too.
     """
 
     unflushed: frozenset[int] | None
-    shared: bool = False
+    has_outside_write: bool = False
     released: bool = False
     rollbacks: int = 0
 
@@ -80,13 +78,13 @@ class StatementGuard:
     """
 
     def __init__(self, sql_mode: str) -> None:
-        self.quoted_or_comment = _opaque(
+        self.quoted_or_comment = _quoted_or_comment_regex(
             backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode
         )
         self.unflushed: Callable[[], frozenset[int] | None] = frozenset
         self._savepoints: dict[str, Savepoint] = {}
         self._variables: set[str] = set()
-        self._locks = False
+        self._has_named_locks = False
 
     def check(self, sql: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
         """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.
@@ -94,32 +92,32 @@ class StatementGuard:
         `inside` are the savepoints that the sending task or thread has set or inherited. Return the new savepoint if
         the statement sets one, and otherwise None.
         """
-        code = self.quoted_or_comment.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
+        code = self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
-        if "FILE" in code and _FILE.search(code):
+        if "FILE" in code and _INTO_FILE.search(code):
             raise NotAllowed("a file cannot be rolled back: write a row instead")
-        first = found[1] if (found := _FIRST_WORD.match(code)) else ""
-        if first in _ALLOWED or (first == "SET" and _sets_user_variables(code)):
-            self._note(sql, code)
-            if self._savepoints and _writes(code):
-                for one in self._savepoints.values():
-                    one.shared |= one not in inside
+        keyword = found[1] if (found := _FIRST_WORD.match(code)) else ""
+        if keyword in _ALLOWED or (keyword == "SET" and _sets_user_variables(code)):
+            self._track_session_state(sql, code)
+            if self._savepoints and _is_write_code(code):
+                for open_savepoint in self._savepoints.values():
+                    open_savepoint.has_outside_write |= open_savepoint not in inside
             return None
         if savepoint := _SAVEPOINT.fullmatch(code):
-            return self._follow(savepoint)
-        if first in _REASONS:
-            raise NotAllowed(f"{first} is refused, because {_REASONS[first]}")
-        raise NotAllowed(f"a statement must be a query, {', '.join(_CHANGES)}, or about a savepoint")
+            return self._track_savepoint(savepoint)
+        if keyword in _REFUSAL_REASONS:
+            raise NotAllowed(f"{keyword} is refused, because {_REFUSAL_REASONS[keyword]}")
+        raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
 
-    def _note(self, sql: str, code: str) -> None:
-        self._locks |= "GET_LOCK" in code
+    def _track_session_state(self, sql: str, code: str) -> None:
+        self._has_named_locks |= "GET_LOCK" in code
         if "@" in code:
             quoted = self.quoted_or_comment.pattern
             variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
             self._variables.update(filter(None, re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)))
 
-    def _follow(self, statement: re.Match[str]) -> Savepoint | None:
+    def _track_savepoint(self, statement: re.Match[str]) -> Savepoint | None:
         name = statement["name"]
         if statement["new"]:
             self._savepoints[name] = Savepoint(self.unflushed())
@@ -129,7 +127,7 @@ class StatementGuard:
             raise NotAllowed("the savepoint was not set for this event")
         if not statement["back"]:
             self._savepoints.pop(name).released = True
-        elif savepoint.shared:
+        elif savepoint.has_outside_write:
             raise NotAllowed("a savepoint would undo the write of another task or thread: run them one after the other")
         elif savepoint.unflushed not in {None, self.unflushed()}:
             # The session would write a change from inside the savepoint later, or has lost one from before it.
@@ -140,7 +138,7 @@ class StatementGuard:
 
     def reset_statements(self) -> list[str]:
         """Return the statements that remove the @variables and named locks of the checked statements."""
-        statements = ["DO RELEASE_ALL_LOCKS()"] if self._locks else []
+        statements = ["DO RELEASE_ALL_LOCKS()"] if self._has_named_locks else []
         if self._variables:
             statements.append("SET " + ", ".join(f"{name} = NULL" for name in sorted(self._variables)))
         return statements
@@ -148,16 +146,16 @@ class StatementGuard:
 
 def is_write(sql: str) -> bool:
     """Whether a statement can change rows."""
-    return _writes(_opaque(backslashes=True, ansi=False).sub(" ", sql).upper())
+    return _is_write_code(_quoted_or_comment_regex(backslashes=True, ansi=False).sub(" ", sql).upper())
 
 
-def _writes(code: str) -> bool:
+def _is_write_code(code: str) -> bool:
     first = found[1] if (found := _FIRST_WORD.match(code)) else ""
     return first in _WRITES or (first == "WITH" and _WITH_WRITES.search(code) is not None)
 
 
 @cache
-def _opaque(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
+def _quoted_or_comment_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
     """Return a regex for strings, quoted names and comments. An unclosed one matches up to the end of the SQL."""
 
     def quoted(mark: str, *, escapes: bool) -> str:
@@ -173,14 +171,14 @@ def _opaque(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
     return re.compile("|".join(parts), re.DOTALL)
 
 
-def _blanked(found: re.Match[str]) -> str:
-    text = found[0]
+def _mask_quoted_or_comment(match: re.Match[str]) -> str:
+    text = match[0]
     if text[0] in "'\"`":
         return text if _PLAIN_NAME.fullmatch(text) else "?"
     if not text.startswith("/*!"):
         return " "
     # Whether MySQL runs a /*! comment depends on its version. So only plain words pass, which cannot end a statement.
-    if not _PLAIN_VERSIONED.fullmatch(text):
+    if not _PLAIN_VERSIONED_COMMENT.fullmatch(text):
         raise NotAllowed("MySQL runs the text of a /*! comment: write it without the comment")
     return f" ? {text[3:-2]} "
 

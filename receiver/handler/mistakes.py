@@ -86,26 +86,26 @@ class Mistakes:
         self.accept_outside_writes = accept_outside_writes
         self.count = 0
         self._logged: set[Mistake] = set()
-        self._new: dict[Mistake, str] = {}
-        self._wake: asyncio.Event | None = None
+        self._unreported: dict[Mistake, str] = {}
+        self._has_news: asyncio.Event | None = None
 
     def note(self, mistake: Mistake, event: Event) -> None:
         """Count a mistake, and log it the first time. Call it on the event loop."""
         self.count += 1
-        self._new[mistake] = event.event_id
+        self._unreported[mistake] = event.event_id
         if mistake not in self._logged:
             self._logged.add(mistake)
             _log.error("handler mistake", reason=mistake.title, todo=mistake.advice, event_id=event.event_id)
-        if self._wake is not None:
-            self._wake.set()
+        if self._has_news is not None:
+            self._has_news.set()
 
     def take(self) -> dict[Mistake, str]:
         """Return the mistakes since the last `take`, each with the id of the last event in which it was made."""
-        new, self._new = self._new, {}
+        new, self._unreported = self._unreported, {}
         return new
 
     async def wait(self) -> None:
         """Wait until `take` has a mistake to return. Only one task may wait at a time. Safe to cancel."""
-        while not self._new:
-            self._wake = asyncio.Event()
-            await self._wake.wait()
+        while not self._unreported:
+            self._has_news = asyncio.Event()
+            await self._has_news.wait()

@@ -127,12 +127,12 @@ def route(router: Router, event: Event) -> UserFunction | None:
     return router._function_for(event)  # noqa: SLF001 - hidden from users only
 
 
-def shown_to(router: Router, events: Iterable[Event]) -> list[Event]:
+def prepare_events(router: Router, events: Iterable[Event]) -> list[Event]:
     """Return events as a router's functions get them."""
     return [router._prepare_event(event) for event in events]  # noqa: SLF001 - hidden from users only
 
 
-def concluder_of(router: Router) -> FollowUpWriter | None:
+def follow_up_writer_of(router: Router) -> FollowUpWriter | None:
     """Return the last step for the transactions of one store."""
     return router._follow_up_writer()  # noqa: SLF001 - hidden from users only
 

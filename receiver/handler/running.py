@@ -35,15 +35,20 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     in_thread = moved if function.is_async else not moved
     returned = may_hold_blocking = False
     try:
-        result = await _in_thread(function, call, argument) if in_thread else _on_loop(function, call, argument)
-        returned, may_hold_blocking = True, in_thread and call.dbapi.blocking and functions.is_awaitable(result)
+        result = (
+            await _call_in_thread(function, call, argument) if in_thread else _call_on_loop(function, call, argument)
+        )
+        returned, may_hold_blocking = (
+            True,
+            in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result),
+        )
         # An async function that returns a coroutine has forgotten its `await`.
         while result is not None and functions.is_pending(result):
             result = await result
         if may_hold_blocking and call.dbapi.failure is not None:
             raise call.dbapi.failure  # the awaitable has caught it
     except Exception as error:
-        if not moved and (may_hold_blocking if returned else function.is_async or _lacks_loop(error)):
+        if not moved and (may_hold_blocking if returned else function.is_async or _needs_event_loop(error)):
             call.misplaced = function, error if returned else None
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
@@ -53,10 +58,10 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
         await greenlet_spawn(call.flush)
 
 
-def _on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
+def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
     if function not in call.moved:
         return function.target(call.transaction, argument)
-    if (earlier := call.moved[function]) is None:
+    if (earlier_error := call.moved[function]) is None:
         return function.target(call.sync_transaction, argument)
     # It has returned in its thread. If it goes wrong here, it really blocks, and the earlier failure is the true one.
     try:
@@ -67,10 +72,10 @@ def _on_loop(function: UserFunction, call: CallScope, argument: object) -> objec
         if call.dbapi.failure is None:
             return result
         functions.close(result)
-    raise earlier
+    raise earlier_error
 
 
-async def _in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
+async def _call_in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
     results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
 
     def run() -> Context:
@@ -87,15 +92,15 @@ async def _in_thread(function: UserFunction, call: CallScope, argument: object) 
     return results.pop()
 
 
-def _lacks_loop(error: Exception) -> bool:
+def _needs_event_loop(error: Exception) -> bool:
     """Whether a function has failed in its thread for want of the event loop. The error's origin tells that."""
     if type(error) not in {RuntimeError, TypeError}:
         return type(error) is OnlyAsync
-    origin: Any = error.__traceback__
-    while origin.tb_next is not None:
-        origin = origin.tb_next
-    frame = origin.tb_frame
+    innermost: Any = error.__traceback__
+    while innermost.tb_next is not None:
+        innermost = innermost.tb_next
+    frame = innermost.tb_frame
     if frame.f_globals.get("__package__") == "asyncio":
         return True
     # `get_running_loop` is written in C, and has no frame. Hardly any other RuntimeError comes without a `raise`.
-    return type(error) is RuntimeError and dis.opname[frame.f_code.co_code[origin.tb_lasti]] != "RAISE_VARARGS"
+    return type(error) is RuntimeError and dis.opname[frame.f_code.co_code[innermost.tb_lasti]] != "RAISE_VARARGS"

@@ -44,42 +44,42 @@ class HandlerThread(Executor):
         self._closed = self._in_function = False
         self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
         self._lock = threading.Lock()
-        self._wake: queue.SimpleQueue[None] = queue.SimpleQueue()  # much cheaper than a Condition
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()  # much cheaper than a Condition
         self._thread: threading.Thread | None = None
         self._spare: HandlerThread | None = None
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether a job is running or waiting to run."""
         return bool(self._jobs)
 
     async def run(self, function: Callable[[], T]) -> T:
         """Call a function in the thread, in a copy of the caller's context. After a cancellation, it runs on."""
-        if self.busy:
-            return await self._other().run(function)
+        if self.is_busy:
+            return await self._spare_thread().run(function)
         loop = asyncio.get_running_loop()
-        ended: asyncio.Future[tuple[T, BaseException | None]] = loop.create_future()
+        outcome_future: asyncio.Future[tuple[T, BaseException | None]] = loop.create_future()
 
-        def tell(outcome: Any) -> None:
-            if not ended.cancelled():
-                ended.set_result(outcome)
+        def set_outcome(outcome: Any) -> None:
+            if not outcome_future.cancelled():
+                outcome_future.set_result(outcome)
 
-        def done(*outcome: Any) -> None:
+        def on_done(*outcome: Any) -> None:
             self._in_function = False
             _thread_slots.release()
             with suppress(RuntimeError):  # the event loop is closed
-                loop.call_soon_threadsafe(tell, outcome)
+                loop.call_soon_threadsafe(set_outcome, outcome)
 
         if not _thread_slots.acquire(blocking=False):
             raise NotAllowed(
                 f"{MAX_THREADS} earlier calls have never returned: give them a timeout, and restart the receiver"
             )
         self._in_function = True
-        self.add(partial(copy_context().run, function), done)
+        self.add(partial(copy_context().run, function), on_done)
         try:
-            value, error = await ended
+            value, error = await outcome_future
         except asyncio.CancelledError as cancelled:
-            raise cancelled.with_traceback(_where(self._thread)) from None
+            raise cancelled.with_traceback(_traceback_of(self._thread)) from None
         if error is not None:
             raise error
         return value
@@ -87,26 +87,26 @@ class HandlerThread(Executor):
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Queue a job for asgiref's `sync_to_async`, which uses this object as its executor."""
         if self._in_function:
-            return self._other().submit(fn, *args, **kwargs)
+            return self._spare_thread().submit(fn, *args, **kwargs)
         future: Future[T] = Future()
 
         def job() -> T | None:
             return fn(*args, **kwargs) if future.set_running_or_notify_cancel() else None
 
-        def done(value: Any, error: BaseException | None) -> None:
+        def on_done(value: Any, error: BaseException | None) -> None:
             if not future.cancelled():
                 future.set_result(value) if error is None else future.set_exception(error)
 
         self.keep_alive = True
-        self.add(job, done)
+        self.add(job, on_done)
         return future
 
-    def add(self, job: Callable[[], object], done: Callable[..., object] = lambda *_: None) -> None:
-        """Run a job after the others, and pass its value and its exception to `done`. Any thread can call this."""
+    def add(self, job: Callable[[], object], on_done: Callable[..., object] = lambda *_: None) -> None:
+        """Run a job after the others, and pass its value and its exception to `on_done`. Any thread can call this."""
         with self._lock:
-            self._jobs.append((job, done))
+            self._jobs.append((job, on_done))
             if self._thread is not None:
-                self._wake.put(None)
+                self._wakeups.put(None)
                 return
             thread = self._thread = threading.Thread(target=self._work, name=THREAD_NAME, daemon=True)
         try:
@@ -114,17 +114,17 @@ class HandlerThread(Executor):
         except RuntimeError as error:  # the system allows no more threads
             with self._lock:
                 jobs, self._jobs, self._thread = self._jobs, deque(), None
-            for _, failed in jobs:
-                failed(None, error)
+            for _, on_job_done in jobs:
+                on_job_done(None, error)
 
     def close(self) -> None:
         """Let the thread end with its last job."""
         self._closed = True
-        self._wake.put(None)
+        self._wakeups.put(None)
         if self._spare is not None:
             self._spare.close()
 
-    def _other(self) -> HandlerThread:
+    def _spare_thread(self) -> HandlerThread:
         """Return a spare thread for a new job, because the running job may be waiting for it, as in `asyncio.run`."""
         if self._spare is None:
             self._spare = HandlerThread()
@@ -141,18 +141,18 @@ class HandlerThread(Executor):
             if self._jobs:
                 self._run_next()
             else:
-                self._wake.get()
+                self._wakeups.get()
         _close_django_connections()
 
     def _run_next(self) -> None:
-        job, done = self._jobs[0]
+        job, on_done = self._jobs[0]
         outcome: tuple[object, BaseException | None]
         try:
             outcome = job(), None
         except BaseException as error:  # noqa: BLE001 - raised by the caller
             outcome = None, error
         self._jobs.popleft()  # first, because the caller's next job must find the thread free
-        done(*outcome)
+        on_done(*outcome)
 
 
 def _close_django_connections() -> None:
@@ -162,7 +162,7 @@ def _close_django_connections() -> None:
             connections.close_all()
 
 
-def _where(thread: threading.Thread | None) -> TracebackType | None:
+def _traceback_of(thread: threading.Thread | None) -> TracebackType | None:
     """Return a traceback that ends where the thread is now, so that a timeout names the user's line."""
     trace = None
     if thread and (innermost := sys._current_frames().get(thread.ident or 0)):  # noqa: SLF001 - the documented way

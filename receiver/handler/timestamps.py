@@ -46,97 +46,99 @@ def add_marker(literal: str, value: datetime) -> str:
 class MarkedStatement:
     """A statement that contains markers. The regex `quoted_or_comment` matches its strings, quoted names and comments."""
 
-    def __init__(self, sql: str, opaque: re.Pattern[str]) -> None:
+    def __init__(self, sql: str, quoted_or_comment: re.Pattern[str]) -> None:
         self._sql = sql
-        self._tokens = list(re.finditer(rf"{opaque.pattern}|[\w$]+|[(),.=]", sql, re.DOTALL))
-        self._words = [one[0].strip("`").lower() for one in self._tokens]
+        self._tokens = list(re.finditer(rf"{quoted_or_comment.pattern}|[\w$]+|[(),.=]", sql, re.DOTALL))
+        self._words = [token[0].strip("`").lower() for token in self._tokens]
 
     @property
     def names(self) -> frozenset[str]:
         """Every word of the statement that could be the name of a table or of a database."""
-        return frozenset(one[0].strip("`") for one in self._tokens if one[0][0] in "`_$" or one[0][0].isalpha())
+        return frozenset(token[0].strip("`") for token in self._tokens if token[0][0] in "`_$" or token[0][0].isalpha())
 
     def text(self, tables: Tables) -> str:
         """Return the SQL, with each marked literal for a TIMESTAMP column converted from UTC to the session's zone."""
-        parts, done = [], 0
-        for at, kind in sorted(_types(self._words, tables)):
-            if kind == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[at][0])):
-                parts.append(self._sql[done : self._tokens[at - 1].start()])
+        parts, copied_until = [], 0
+        for index, data_type in sorted(_marker_types(self._words, tables)):
+            if data_type == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[index][0])):
+                parts.append(self._sql[copied_until : self._tokens[index - 1].start()])
                 parts.append(f"CONVERT_TZ('{mark[1]}', '+00:00', @@SESSION.time_zone)")
-                done = self._tokens[at].end()
-        return "".join(parts) + self._sql[done:]
+                copied_until = self._tokens[index].end()
+        return "".join(parts) + self._sql[copied_until:]
 
 
-def _types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | None]]:
+def _marker_types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | None]]:
     """Yield the word index of each marker, and the type of the column that its datetime is meant for.
 
     That is the column to which the value is assigned, unless the value is compared with another date or time column, as
     in `IF(shipped_at < :at, ...)`. Without an assignment to such a column, it is the nearest one before the marker, or
     else the first one after the marker.
     """
-    columns = _columns(words, tables)
-    for assigned, part in _parts(words, columns, _inserted(words, tables)):
-        nearest = assigned or next((columns[at] for at in part if columns[at]), None)
-        for at in part:
-            nearest = (assigned if words[at] in {",", "then", "else"} else columns[at]) or nearest
-            if words[at].startswith(MARK.lower()):
-                yield at, nearest
+    columns = _column_types(words, tables)
+    for assigned, part in _split_into_parts(words, columns, _inserted_types(words, tables)):
+        nearest = assigned or next((columns[index] for index in part if columns[index]), None)
+        for index in part:
+            nearest = (assigned if words[index] in {",", "then", "else"} else columns[index]) or nearest
+            if words[index].startswith(MARK.lower()):
+                yield index, nearest
 
 
-def _possible_aliases(words: Sequence[str], at: int) -> Sequence[str]:
+def _possible_aliases(words: Sequence[str], index: int) -> Sequence[str]:
     """Return the words that can be an alias of the table at this position, as in `orders o` and `orders AS o`."""
-    following = words[at + 1 : at + 3]
+    following = words[index + 1 : index + 3]
     return following if "as" in following[:1] else following[:1]
 
 
-def _columns(words: Sequence[str], tables: Tables) -> list[str | None]:
+def _column_types(words: Sequence[str], tables: Tables) -> list[str | None]:
     """Return, for each word, the type of the date or time column that it names, or None.
 
     A column name without a table is looked up in the statement's tables, in the order in which they appear.
     """
-    named = [(at, tables[word]) for at, word in enumerate(words) if word in tables]
-    aliases = {word: table for at, table in named for word in _possible_aliases(words, at)}
+    named = [(index, tables[word]) for index, word in enumerate(words) if word in tables]
+    aliases = {word: table for index, table in named for word in _possible_aliases(words, index)}
     owners, anywhere = {**tables, **aliases}, ChainMap(*(dict(table) for _, table in named))
     kinds = (
-        (owners.get(words[at - 2], anywhere) if words[at - 1] == "." else anywhere).get(word)
-        for at, word in enumerate(words)
+        (owners.get(words[index - 2], anywhere) if words[index - 1] == "." else anywhere).get(word)
+        for index, word in enumerate(words)
     )
-    return [kind if kind in _TEMPORAL else None for kind in kinds]
+    return [data_type if data_type in _TEMPORAL else None for data_type in kinds]
 
 
-def _parts(words: Sequence[str], columns: Sequence[str | None], inserted: Sequence[str | None]) -> list[_Part]:
+def _split_into_parts(
+    words: Sequence[str], columns: Sequence[str | None], inserted: Sequence[str | None]
+) -> list[_Part]:
     """Split a statement into its assignments, the values of its inserted rows, and its other clauses."""
     parts: list[_Part] = [(None, [])]
-    levels, clause, place = parts[:], "", 0  # `levels` has the current part outside of each open parenthesis
-    for at, word in enumerate(words):
+    levels, clause, position = parts[:], "", 0  # `levels` has the current part outside of each open parenthesis
+    for index, word in enumerate(words):
         if word == "(":
             levels.append(levels[-1])
         elif word == ")" and len(levels) > 1:
             levels.pop()
         if len(levels) == 1 and (word in _CLAUSES or (not clause and word in {"values", "value"})):
-            clause, place = word, 0
-        listed = len(levels) == 1 + clause.startswith("value")
-        if word in _CLAUSES or (listed and word in {",", "("}):
-            if listed:
-                place = place + 1 if word == "," else 0
+            clause, position = word, 0
+        is_in_list = len(levels) == 1 + clause.startswith("value")
+        if word in _CLAUSES or (is_in_list and word in {",", "("}):
+            if is_in_list:
+                position = position + 1 if word == "," else 0
             assigned = None
-            if listed and clause in {"set", "update"} and "=" in words[at : at + 7]:
-                assigned = columns[words.index("=", at) - 1]
-            elif listed and clause in {"select", "values", "value"} and place < len(inserted):
-                assigned = inserted[place] if inserted[place] in _TEMPORAL else None
+            if is_in_list and clause in {"set", "update"} and "=" in words[index : index + 7]:
+                assigned = columns[words.index("=", index) - 1]
+            elif is_in_list and clause in {"select", "values", "value"} and position < len(inserted):
+                assigned = inserted[position] if inserted[position] in _TEMPORAL else None
             levels[-1] = (assigned, [])
             parts.append(levels[-1])
-        levels[-1][1].append(at)
+        levels[-1][1].append(index)
     return parts
 
 
-def _inserted(words: Sequence[str], tables: Tables) -> Sequence[str | None]:
+def _inserted_types(words: Sequence[str], tables: Tables) -> Sequence[str | None]:
     """Return the types of the columns to which an INSERT gives values, in their order."""
     first = next((word for word in words if word[:1].isalpha()), "")
-    at = next((at for at, word in enumerate(words) if word in tables), None)
-    if first not in {"insert", "replace"} or at is None or words[at + 1] == "set":
+    index = next((index for index, word in enumerate(words) if word in tables), None)
+    if first not in {"insert", "replace"} or index is None or words[index + 1] == "set":
         return ()
-    columns = tables[words[at]]
-    if words[at + 1] != "(" or ")" not in words[at:]:
+    columns = tables[words[index]]
+    if words[index + 1] != "(" or ")" not in words[index:]:
         return list(columns.values())
-    return [columns.get(word) for word in words[at + 2 : words.index(")", at)] if word != ","]
+    return [columns.get(word) for word in words[index + 2 : words.index(")", index)] if word != ","]

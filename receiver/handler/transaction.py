@@ -25,7 +25,7 @@ from receiver.handler.errors import on_error
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed
 from receiver.handler.origin import Origin
 from receiver.handler.threads import HandlerThread
-from receiver.handler.values import bound, text_clause
+from receiver.handler.values import adapt_parameter, text_clause
 
 if TYPE_CHECKING:
     import asyncio
@@ -45,15 +45,15 @@ Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
 """The type of a handler."""
 
-_NONE: Final[Mapping[str, Any]] = MappingProxyType({})
-_FLUSHES: Final = 100
+_NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
+_MAX_FLUSHES: Final = 100
 """How often a session is flushed at most, as in `Session.commit`. A listener of a flush can make new changes."""
-_session_ends: Final = attrgetter(
+_get_end_listeners: Final = attrgetter(
     *("before_commit", "after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end"),
     *("deleted_to_detached", "deleted_to_persistent", "pending_to_transient", "persistent_to_transient"),
 )
 """Gets the listeners of the events that a session can have when its transaction ends."""
-_ENGINES_MOST: Final = 32
+_MAX_ENGINES: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
 """A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements."""
 
@@ -74,14 +74,16 @@ class Transaction:
         """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
         return self._call.session
 
-    async def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
+    async def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """Run SQL with parameters such as `:name`, or a SQLAlchemy statement. Return the number of matched or new rows.
 
         If MySQL refuses the statement outside of a savepoint, the event is not stored, even if you catch the error.
         """
         return await greenlet_spawn(self._call.execute, statement, parameters)
 
-    async def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
+    async def fetch(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS
+    ) -> list[tuple[Any, ...]]:
         """Run a query like `execute`, and return its rows."""
         return await greenlet_spawn(self._call.fetch, statement, parameters)
 
@@ -93,11 +95,11 @@ class SyncTransaction:
         self._call = call
 
     @property
-    def _async(self) -> Any:
+    def _async_transaction(self) -> Any:
         # A plain function can pass this object to an async one, and return its coroutine, which runs on the loop.
         dbapi = self._call.dbapi
         if not dbapi.on_loop:
-            dbapi.blocking = True
+            dbapi.is_used_by_thread = True
             return None
         if self._call.moved and isinstance(dbapi.failure, NotAllowed):
             raise dbapi.failure  # `while transaction.fetch(...)` would never end, because a coroutine is true
@@ -106,20 +108,25 @@ class SyncTransaction:
     @property
     def connection(self) -> Connection:
         """SQLAlchemy Core in this transaction."""
-        return cast("Connection", self._async.connection if self._async else self._call.connection.sync_connection)
+        return cast(
+            "Connection",
+            self._async_transaction.connection if self._async_transaction else self._call.connection.sync_connection,
+        )
 
     @property
     def session(self) -> Session:
         """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
-        return cast("Session", self._async.session if self._async else self._call.session.sync_session)
+        return cast(
+            "Session", self._async_transaction.session if self._async_transaction else self._call.session.sync_session
+        )
 
-    def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
+    def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """See `Transaction.execute`."""
-        return (self._async or self._call).execute(statement, parameters)
+        return (self._async_transaction or self._call).execute(statement, parameters)
 
-    def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         """See `Transaction.fetch`."""
-        return (self._async or self._call).fetch(statement, parameters)
+        return (self._async_transaction or self._call).fetch(statement, parameters)
 
 
 def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
@@ -132,15 +139,15 @@ def run_statement(
 ) -> CursorResult[Any] | None:
     """Run what `execute` or `fetch` was given. Return None if there is no row of parameters to run it with."""
     rows = [parameters] if isinstance(parameters, Mapping) else parameters
-    parameters = [{name: bound(statement, name, value) for name, value in row.items()} for row in rows]
+    parameters = [{name: adapt_parameter(statement, name, value) for name, value in row.items()} for row in rows]
     clause: Any = text_clause(statement) if isinstance(statement, str) else statement
-    if not parameters and any(one.required for one in clause.compile(connection).binds.values()):
+    if not parameters and any(parameter.required for parameter in clause.compile(connection).binds.values()):
         return None  # for an empty list, SQLAlchemy would insert one row of defaults
     result: CursorResult[Any] = connection.execute(clause, parameters or None)
     return result
 
 
-def young_collections() -> int:
+def count_gc_promotions() -> int:
     """Return how often the garbage collector has moved objects into its oldest generation."""
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
@@ -172,7 +179,7 @@ class CallScope:
         self.django_state: Any = None
         self.moved: dict[UserFunction, Exception | None] = {}
         self.misplaced: tuple[UserFunction, Exception | None] | None = None
-        self.collections = young_collections()
+        self.gc_promotions_at_start = count_gc_promotions()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
         if engine.sync_engine._has_events or getattr(Connection, "_has_events", False):  # noqa: SLF001
@@ -209,7 +216,7 @@ class CallScope:
         self.origin.has_ended = True
         self.thread.close()
 
-    def still_held(self) -> set[int]:
+    def ids_referenced_elsewhere(self) -> set[int]:
         """Return the ids of the objects for the handler to which more than this call refers."""
         members = vars(self)
         ours = {"transaction": 1, "sync_transaction": 1, "session": 1, "connection": 2 if "session" in members else 1}
@@ -243,7 +250,7 @@ class CallScope:
 
     def flush(self) -> None:
         """Write what the handler has left in its session. Call it in a thread or a greenlet."""
-        for _ in range(_FLUSHES):
+        for _ in range(_MAX_FLUSHES):
             if not self.must_flush:
                 return
             if self.session.is_active:
@@ -263,11 +270,11 @@ class CallScope:
             return True
         if "session" not in vars(self):
             return False
-        return any(_session_ends(self.session.sync_session.dispatch))
+        return any(_get_end_listeners(self.session.sync_session.dispatch))
 
     def keep_thread_for_listeners(self) -> None:
         """Keep the thread of a plain function alive, so that SQLAlchemy's listeners see its thread-local values."""
-        if self.dbapi.blocking and self._has_listeners:
+        if self.dbapi.is_used_by_thread and self._has_listeners:
             self.thread.keep_alive = True
 
     async def prepare(self) -> None:
@@ -276,20 +283,20 @@ class CallScope:
             session = self.session.sync_session
             # SQLAlchemy's public `prepare` calls this private method, but only accepts sessions for two-phase commits.
             first_half = (session.get_transaction() or Session.begin(session))._prepare_impl  # noqa: SLF001
-            await (self.thread.run(first_half) if self.dbapi.blocking else greenlet_spawn(first_half))
+            await (self.thread.run(first_half) if self.dbapi.is_used_by_thread else greenlet_spawn(first_half))
 
-    def _finish(self, ending: TransactionOutcome) -> None:
+    def _mirror_outcome(self, outcome: TransactionOutcome) -> None:
         """Commit or roll back SQLAlchemy's objects as MySQL has done, so that their listeners run.
 
         After an unconfirmed COMMIT of a successful call, the session is only closed, because the outcome is unknown.
         """
         session = self.session.sync_session if "session" in vars(self) else None
         try:
-            if ending.committed and self.succeeded:
+            if outcome.committed and self.succeeded:
                 Connection.commit(self._connection)
                 if session is not None:
                     Session.commit(session)
-            elif ending.committed is not None or not self.succeeded:
+            elif outcome.committed is not None or not self.succeeded:
                 if session is not None:
                     Session.rollback(session)
                 Connection.rollback(self._connection)
@@ -301,15 +308,15 @@ class CallScope:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
         self.returned = returned
         await self.dbapi.end()
-        for action in self.end_callbacks:
-            action()
-        if listened := self._has_listeners:
-            self.outcome_callbacks.insert(0, (self._finish, self.dbapi.blocking))
+        for callback in self.end_callbacks:
+            callback()
+        if has_listeners := self._has_listeners:
+            self.outcome_callbacks.insert(0, (self._mirror_outcome, self.dbapi.is_used_by_thread))
         # After a timeout, a thread can still be using the session.
         if returned and "session" in vars(self):
             if self.session.new or self.session.dirty or self.session.deleted:
                 self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
-            if not listened:
+            if not has_listeners:
                 self.session.expunge_all()
         self.succeeded = returned and self.dbapi.failure is None
         return self.dbapi.failure
@@ -324,19 +331,19 @@ async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mis
     """Create the scope of a call. Only the first call on a connection has to query the server. Safe to cancel."""
     application = await transaction.application()
     if application not in _engines:
-        engine = await greenlet_spawn(_engine, GuardedConnection(transaction, application), application.database)
-        if len(_engines) >= _ENGINES_MOST:
+        engine = await greenlet_spawn(_create_engine, GuardedConnection(transaction, application), application.database)
+        if len(_engines) >= _MAX_ENGINES:
             _engines.clear()
         _engines[application] = engine
     return CallScope(_engines[application], GuardedConnection(transaction, application), event, mistakes)
 
 
-def _engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
-    def another() -> NoReturn:
+def _create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
+    def refuse_connection() -> NoReturn:
         raise NotAllowed("another connection would not commit with the event: use transaction.connection")
 
     dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
-    engine = Engine(NullPool(another), dialect, URL.create("mysql+aiomysql", database=database))
+    engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
     event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
@@ -346,7 +353,7 @@ class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        if not connection.dbapi.told:  # a savepoint that was left open has ended with the transaction
+        if not connection.dbapi.is_reporting_outcome:  # a savepoint that was left open has ended with the transaction
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
@@ -355,16 +362,18 @@ class OnlyAsync(AttributeError):
 
 
 def _only_async(name: str) -> property:
-    def refuse(self: _NeverEnds) -> NoReturn:
+    def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
-        if self.dbapi.blocking and self.dbapi.on_loop:  # an async function was given this object, and may catch this
+        if (
+            self.dbapi.is_used_by_thread and self.dbapi.on_loop
+        ):  # an async function was given this object, and may catch this
             self.dbapi.fail(error)
         raise error
 
     return property(refuse)
 
 
-class _NeverEnds:
+class _RefusesToEnd:
     dbapi: GuardedConnection
 
     run_sync = _only_async("run_sync")
@@ -383,11 +392,11 @@ class _NeverEnds:
         self.dbapi.close()
 
 
-class _Connection(_NeverEnds, Connection):
+class _Connection(_RefusesToEnd, Connection):
     pass
 
 
-class _Session(_NeverEnds, Session):
+class _Session(_RefusesToEnd, Session):
     _beginning = False
 
     def begin(self, nested: bool = False) -> SessionTransaction:

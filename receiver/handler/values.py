@@ -18,12 +18,12 @@ from receiver.handler.guard import NotAllowed
 if TYPE_CHECKING:
     from sqlalchemy import Executable
 
-NOTHING: Final = "SELECT NULL FROM DUAL WHERE FALSE"
+EMPTY_LIST_SQL: Final = "SELECT NULL FROM DUAL WHERE FALSE"
 """Stands for an empty list, which MySQL's syntax lacks. With this subquery, IN is false and NOT IN is true."""
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ExpandedList:
     """Values that are written with commas between them, for `IN (:ids)`."""
 
     values: Sequence[object]
@@ -35,7 +35,7 @@ def text_clause(statement: str) -> TextClause:
     return text(statement)
 
 
-def bound(statement: str | Executable, name: str, value: object) -> object:
+def adapt_parameter(statement: str | Executable, name: str, value: object) -> object:
     """Return the value to bind to the parameter `name`, after two rules that `execute` adds to SQLAlchemy's.
 
     A list is expanded for `IN (:ids)`. If the statement is a plain string, a datetime with a zone is converted to UTC.
@@ -46,7 +46,7 @@ def bound(statement: str | Executable, name: str, value: object) -> object:
         return value
     # The driver would write the `str` of a generator or of `dict.keys()`, which matches nothing.
     if isinstance(value, list | tuple | range | Set | ValuesView | Iterator) and _takes_list(statement, name):
-        return Listed([bound(statement, name, one) for one in value])
+        return ExpandedList([adapt_parameter(statement, name, item) for item in value])
     return value
 
 
@@ -55,7 +55,7 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
     if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
         return False
     binds: Any = clause.get_children()
-    untyped = any(one.key == name and isinstance(one.type, NullType) and not one.expanding for one in binds)
+    untyped = any(bind.key == name and isinstance(bind.type, NullType) and not bind.expanding for bind in binds)
     if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
         raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
     return untyped
@@ -74,7 +74,7 @@ def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
 
     def sequence(values: Iterable[object], mapping: object) -> str:
         """Encode a list for `IN :ids`. PyMySQL 1.2 has dropped its own encoder for sequences."""
-        return f"({','.join(converters.escape_item(one, 'utf8mb4', mapping) for one in values)})"
+        return f"({','.join(converters.escape_item(item, 'utf8mb4', mapping) for item in values)})"
 
     sequences = dict.fromkeys((tuple, list, set, frozenset), sequence)
     return {**converters.encoders, **sequences, str: string, bytes: binary, bytearray: binary, memoryview: binary}

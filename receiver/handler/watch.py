@@ -15,8 +15,8 @@ from sqlalchemy import Engine, event
 
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
-from receiver.handler.awaits import watch_awaits
-from receiver.handler.background_work import HANDED, lines_of, watch_threads
+from receiver.handler.awaits import install_unawaited_hook
+from receiver.handler.background_work import BACKGROUND_WORK, install_thread_hooks, stack_lines
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, is_write
@@ -28,42 +28,42 @@ if TYPE_CHECKING:
     from receiver.handler.function import UserFunction
     from receiver.handler.transaction import CallScope
 
-_OUTSIDE: Final = (
+_OUTSIDE_WRITE_MESSAGE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."
     " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
     " that option with @once(session=...)"
 )
 
 
-def watch() -> None:
+def install_hooks() -> None:
     """Install the hooks that are not installed yet. Django's hook can only be installed once Django is imported."""
-    watch_awaits()
-    _watch_sqlalchemy()
-    watch_threads()
+    install_unawaited_hook()
+    _install_sqlalchemy_hook()
+    install_thread_hooks()
     if hasattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper"):
-        _watch_django()
+        _install_django_hook()
 
 
-def late_write(call: CallScope, function: UserFunction) -> None:
+def report_late_write(call: CallScope, function: UserFunction) -> None:
     """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
-        line = _line(call)
+        line = _find_user_line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
         call.report(Mistake(MistakeKind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
 
 
 @cache
-def _watch_sqlalchemy() -> None:
+def _install_sqlalchemy_hook() -> None:
     def before(cursor: Any, statement: str, *rest: Any) -> None:
         if not isinstance(cursor, Cursor) and rest[-1].dialect.name == "mysql":
-            _check(cursor, statement)
+            _check_outside_write(cursor, statement)
 
     for name in ("do_execute", "do_execute_no_params", "do_executemany"):
         event.listen(Engine, name, before)
 
 
 @cache
-def _watch_django() -> None:
+def _install_django_hook() -> None:
     # Django's own `execute_wrapper` is for one connection of one thread, and these are not known here.
     cursors = sys.modules["django.db.backends.utils"].CursorWrapper
     execute: Callable[..., Any] = cursors._execute_with_wrappers  # noqa: SLF001
@@ -71,20 +71,20 @@ def _watch_django() -> None:
     @wraps(execute)
     def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
         if self.db.vendor == "mysql" and not isinstance(getattr(self.cursor, "cursor", None), Cursor):
-            _check(self.cursor, str(sql))
+            _check_outside_write(self.cursor, str(sql))
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
 
 
-def _check(cursor: Any, sql: str) -> None:
+def _check_outside_write(cursor: Any, sql: str) -> None:
     """Report a mistake if a handler is about to write to the receiver's database through another connection.
 
     In a strict call, raise NotAllowed instead, unless it is too late to keep the event from being stored.
     """
-    call, handed = CURRENT_CALL.get(), None
-    if call is None and (handed := HANDED.get()) is not None:
-        call = handed.call
+    call, work = CURRENT_CALL.get(), None
+    if call is None and (work := BACKGROUND_WORK.get()) is not None:
+        call = work.call
     if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not is_write(sql):
         return
     # Only the server knows whether two addresses are the same.
@@ -95,19 +95,19 @@ def _check(cursor: Any, sql: str) -> None:
     ours = call.dbapi.application
     if server != ours.server_id or (database != ours.database and f"{ours.database}." not in sql.replace("`", "")):
         return
-    if handed is None:
+    if work is None:
         if call.strict and not call.succeeded:
-            call.dbapi.refuse(_OUTSIDE)
-        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _line(call)))
+            call.dbapi.refuse(_OUTSIDE_WRITE_MESSAGE)
+        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call)))
         return
     if call.strict and not call.dbapi.ended:
-        call.dbapi.fail(refusal := NotAllowed(_OUTSIDE))
+        call.dbapi.fail(refusal := NotAllowed(_OUTSIDE_WRITE_MESSAGE))
         if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost
             raise refusal
-    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _line(call, handed.lines)))
+    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call, work.lines)))
 
 
-def _line(call: CallScope, handed_at: Sequence[str] = ()) -> str:
+def _find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
     """Return the user's line that has led here.
 
     An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks
@@ -118,5 +118,5 @@ def _line(call: CallScope, handed_at: Sequence[str] = ()) -> str:
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
         awaiting.append(f"{frame.f_code.co_filename}:{frame.f_lineno}")
         coroutine = getattr(coroutine, "cr_await", None)
-    parent = lines_of(getattr(getcurrent().parent, "gr_frame", None))
-    return line_among([*awaiting, *handed_at, *parent, *lines_of(sys._getframe())])  # noqa: SLF001 - documented
+    parent = stack_lines(getattr(getcurrent().parent, "gr_frame", None))
+    return line_among([*awaiting, *started_at, *parent, *stack_lines(sys._getframe())])  # noqa: SLF001 - documented

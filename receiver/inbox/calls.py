@@ -31,24 +31,24 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-HANDLER_S: Final = 4.0
+MIN_HANDLER_TIME_S: Final = 4.0
 """A timeout only counts as the handler's failure if the call had at least this many seconds."""
 GROUP_TARGET_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
 """The handler should need GROUP_TARGET_S for a whole group, and is interrupted after GROUP_LIMIT_S. The limit is short,
 because other transactions wait only 2 s for the rows that the handler has locked."""
-MOST_CALLS: Final = 64
+MAX_CALLS: Final = 64
 """The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
 groups at once are faster: MySQL works for one group while the handler runs for another."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. The client enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
-ANSWER_S: Final = 2.0
-SILENT_S: Final = 2
+KILL_TIMEOUT_S: Final = 2.0
+IDLE_SESSION_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
 
-_MOST_TYPES: Final = 10_000
+_MAX_TYPES: Final = 10_000
 """Anybody who submits a task chooses its type, so the times by type need a bound."""
 
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
@@ -97,14 +97,14 @@ class Dispatcher(Protocol):
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Write what follows from the events after all their calls, also from those that needed none."""
 
-    async def finish(self, waiting: Sequence[Any], ending: TransactionOutcome | None) -> None:
+    async def finish(self, waiting: Sequence[Any], outcome: TransactionOutcome | None) -> None:
         """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
 
         With None, as after a cancellation, only free what the calls hold.
         """
 
 
-def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
+def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
     """Return the failure of an event whose type of task the handler does not know, or None. This calls nothing."""
     try:
         if on_result is not None:
@@ -117,8 +117,8 @@ def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    In a short try, `short_s` gives the time that the handler has for an event. `returned` counts the calls that have
-    returned, `done` the events that are handled, and `took_s` the time for them. `current` has the events of the call
+    In a short try, `short_s` gives the time that the handler has for an event. `returned_calls` counts the calls that have
+    returned, `handled_events` the events that are handled, and `took_s` the time for them. `current` has the events of the call
     that is running or has failed.
     """
 
@@ -135,8 +135,8 @@ class HandlerCalls:
         self._limit_s = GROUP_LIMIT_S if grouped else math.inf
         self._short_s = short_s
         self._now = asyncio.get_running_loop().time
-        self._since = self._now()
-        self._had_s = 0.0
+        self._created_at = self._now()
+        self._allowed_s = 0.0
         self._transaction: Transaction | None = None
         self._session = (0, "")
         self.overrun: BaseException | None = None
@@ -144,7 +144,7 @@ class HandlerCalls:
         self._waiting: list[Any] = []
         self._undoable = False
         self.current: Sequence[Event] = ()
-        self.returned = self.done = 0
+        self.returned_calls = self.handled_events = 0
         self.took_s = 0.0
         self.last_s_by_type: dict[str | None, float] = {}
         """For each type of task, the time for one event in its last call that has returned."""
@@ -159,69 +159,71 @@ class HandlerCalls:
         Raises HandlerFailed if a call has used up its time.
         """
         with suppress(NeedsSavepoint):
-            return await self._try(lane, work, wait_sql)
+            return await self._try_transaction(lane, work, wait_sql)
         self._undoable, self._transaction, self.current = True, None, ()
-        return await self._try(lane, work, wait_sql)
+        return await self._try_transaction(lane, work, wait_sql)
 
-    async def _try(
+    async def _try_transaction(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str]
     ) -> T:
-        ending = None
+        outcome = None
         try:
-            value = await self._commit(lane, work)
-            ending = TransactionOutcome(committed=True)
+            value = await self._run_transaction(lane, work)
+            outcome = TransactionOutcome(committed=True)
         except CommitUnconfirmed as error:
-            ending = TransactionOutcome(None, wait_sql())
+            outcome = TransactionOutcome(None, wait_sql())
             if self._waiting:  # if the next try finds the events stored, nothing tells by whose transaction
                 reason = "the COMMIT got no answer; they only run if the handler is called again"
                 _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
             raise
         except Exception:
-            ending = TransactionOutcome(committed=False)
+            outcome = TransactionOutcome(committed=False)
             raise
         finally:
             if self._waiting:
-                waiting, self._waiting, begun = self._waiting, [], self._now()
-                await self._on_result.finish(waiting, ending)
-                if ending is not None and ending.committed:
-                    self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
+                waiting, self._waiting, started_at = self._waiting, [], self._now()
+                await self._on_result.finish(waiting, outcome)
+                if outcome is not None and outcome.committed:
+                    self.took_s += (
+                        self._now() - started_at
+                    )  # so that slow callbacks make groups smaller, and do not pile up
         return value
 
-    async def _commit(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
             if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
-                    await self._clean_up(lane)  # it may have cancelled a statement itself
+                    await self._kill_abandoned_session(lane)  # it may have cancelled a statement itself
                 raise
-        if not await self._clean_up(lane):
+        if not await self._kill_abandoned_session(lane):
             raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
-        if self._had_s < HANDLER_S:
+        if self._allowed_s < MIN_HANDLER_TIME_S:
             raise NotCommitted(None, Kind.RETRY, Stage.WORKING, BUDGET_SPENT)
-        reason = f"it did not end within {self._had_s:.1f} s"
+        reason = f"it did not end within {self._allowed_s:.1f} s"
         raise HandlerFailed(self.current[0].event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
 
     async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
-        parts = self._on_result.split(events)
-        if parts and self._transaction is None:
+        events_by_call = self._on_result.split(events)
+        if events_by_call and self._transaction is None:
             self._transaction = transaction
             self._session = await transaction.identity()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
         end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)
         async with asyncio.timeout_at(end) as limit:
-            for part in parts:
-                begun = self._now()
-                self._had_s = end - begun
+            for call_events in events_by_call:
+                started_at = self._now()
+                self._allowed_s = end - started_at
                 if self._short_s is not None:
-                    self._had_s = min(self._had_s, sum(map(self._short_s, part)))
-                    limit.reschedule(begun + self._had_s)
-                await self._timed_call(transaction, part, limit, begun)
-        self.done += len(events) - sum(map(len, parts))
+                    self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
+                    limit.reschedule(started_at + self._allowed_s)
+                await self._timed_call(transaction, call_events, limit, started_at)
+        self.handled_events += len(events) - sum(map(len, events_by_call))
 
     async def _timed_call(
-        self, transaction: Transaction, events: Sequence[Event], limit: asyncio.Timeout, begun: float
+        self, transaction: Transaction, events: Sequence[Event], limit: asyncio.Timeout, started_at: float
     ) -> None:
         self.current = events
         try:
@@ -231,18 +233,18 @@ class HandlerCalls:
                 self.overrun = error
             raise
         finally:
-            took_s = self._now() - begun
+            took_s = self._now() - started_at
             self.durations.append((events[0], took_s))
-        if limit.expired() or took_s > self._had_s:  # it has caught its cancellation, or blocked the event loop
+        if limit.expired() or took_s > self._allowed_s:  # it has caught its cancellation, or blocked the event loop
             self.overrun = TimeoutError()
             raise self.overrun
         self.current = ()
-        self.returned += 1
-        self.done += len(events)
+        self.returned_calls += 1
+        self.handled_events += len(events)
         self.took_s += took_s
         self.last_s_by_type[events[0].handler] = took_s / len(events)
 
-    def stuck(self, error: Exception) -> bool:
+    def was_stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
 
         This is never true in a short try, or after a timeout for which earlier calls had used up most of the time.
@@ -250,10 +252,10 @@ class HandlerCalls:
         if not self.current or self._short_s is not None:
             return False
         if self.overrun is not None:
-            return self._had_s > self.took_s
+            return self._allowed_s > self.took_s
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
-    async def _clean_up(self, lane: Lane | LanePool) -> bool:
+    async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
         """Kill the session of a statement that got no answer, if there is one.
 
         Return false if the database or the network was at fault, and not the handler.
@@ -262,11 +264,11 @@ class HandlerCalls:
         if failure is None or failure.errno is not None or not failure.kind.is_transient:
             return True
         try:
-            return await lane.read(self._end_session, budget_s=ANSWER_S)
+            return await lane.read(self._kill_session, budget_s=KILL_TIMEOUT_S)
         except NotCommitted as error:
             return error.errno in _NOT_KILLED
 
-    async def _end_session(self, other: Transaction) -> bool:
+    async def _kill_session(self, other: Transaction) -> bool:
         """Kill the session of the dropped connection. Return false if its server or the way to it has failed."""
         assert self._transaction is not None
         session_id, server = self._session
@@ -276,21 +278,21 @@ class HandlerCalls:
         if other_server != server:
             return is_oceanbase(await read_version(other))  # in a cluster, another server is no sign of a failover
         ((_, uptime_s),) = await other.fetch(_UPTIME)
-        if int(uptime_s) < self._now() - self._since:
+        if int(uptime_s) < self._now() - self._created_at:
             return False
-        for found, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
-            if found == session_id:
+        for listed_id, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
+            if listed_id == session_id:
                 await other.execute(_KILL, {"id": session_id})
-                return bool(command != "Sleep" or time_s < SILENT_S)
+                return bool(command != "Sleep" or time_s < IDLE_SESSION_S)
         return True
 
 
-class Pace:
+class GroupSizer:
     """Measures how fast the handler is, and chooses from that how many events share a transaction."""
 
     def __init__(self) -> None:
         self.group_size = 8
-        self._event_s = 0.0
+        self._s_per_event = 0.0
         self._last_s_by_type: dict[str | None, float] = {}
 
     def short_try_s(self, event: Event) -> float:
@@ -298,20 +300,20 @@ class Pace:
 
         Its own type counts, or quick results of other tasks would make every call of a slow function look blocked.
         """
-        return max(SHORT_TRY_S, 4 * max(self._event_s, self._last_s_by_type.get(event.handler, 0.0)))
+        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_s_by_type.get(event.handler, 0.0)))
 
-    def learn(self, calls: HandlerCalls, error: Exception | None) -> None:
+    def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         """Learn from a transaction that has ended, perhaps with an error."""
-        if len(self._last_s_by_type) > _MOST_TYPES:
+        if len(self._last_s_by_type) > _MAX_TYPES:
             self._last_s_by_type.clear()
         self._last_s_by_type |= calls.last_s_by_type
-        if calls.done:
-            self._event_s = calls.took_s / calls.done
-        if error is None and calls.done:
-            most = min(LARGEST_GROUP, MOST_CALLS * calls.done // max(calls.returned, 1))
-            self.group_size = min(most, 2 * self.group_size, int(GROUP_TARGET_S / max(self._event_s, 1e-6)))
+        if calls.handled_events:
+            self._s_per_event = calls.took_s / calls.handled_events
+        if error is None and calls.handled_events:
+            largest = min(LARGEST_GROUP, MAX_CALLS * calls.handled_events // max(calls.returned_calls, 1))
+            self.group_size = min(largest, 2 * self.group_size, int(GROUP_TARGET_S / max(self._s_per_event, 1e-6)))
         elif calls.overrun is not None:
-            self.group_size = int(calls.done * GROUP_TARGET_S / GROUP_LIMIT_S)
+            self.group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain
             self.group_size //= 2
         self.group_size = max(1, self.group_size)

@@ -33,5 +33,5 @@ def signature(exception: str, errno: int | None, line: str) -> str:
 def read_cause(text: str) -> Cause:
     """Return the fields of a stored cause."""
     outcome, _, rest = text.partition(": ")
-    found = re.match(rf"\S+{_ERRNO}(\d{{1,5}}) at ", rest)
-    return Cause(outcome, int(found[1]) if found else None)
+    match = re.match(rf"\S+{_ERRNO}(\d{{1,5}}) at ", rest)
+    return Cause(outcome, int(match[1]) if match else None)

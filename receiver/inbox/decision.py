@@ -48,26 +48,29 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    If a whole transaction has failed, `group` is the number of its events. `suspect` says what the handler was doing at
+    If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was doing at
     that moment: it is the number of events in the running call if this event was among them, 0 if it was not, and None
     if no call was running. `has_later_event` is true if a later event of the same task waits in the queue.
     """
 
     verdict: Applied | Exception
-    group: int = 1
+    group_size: int = 1
     suspect: int | None = None
     has_later_event: bool = False
 
     @property
-    def shared(self) -> bool:
+    def is_group_failure(self) -> bool:
         """Whether a group has failed, and any one of its events may be the cause. The try then counts against none."""
-        if self.group == 1 or isinstance(self.verdict, CommitUnconfirmed):
+        if self.group_size == 1 or isinstance(self.verdict, CommitUnconfirmed):
             return False
         if self.suspect == 1 and isinstance(self.verdict, HandlerFailed) and isinstance(self.verdict.error, Retrying):
             return False  # a try alone would come before the countdown that the function has asked for
         if not isinstance(self.verdict, NotCommitted):
             return True
-        return self.verdict.stage is Stage.WORKING and _kind(self.verdict) not in {Kind.RECONNECT, Kind.BACK_OFF}
+        return self.verdict.stage is Stage.WORKING and _failure_kind(self.verdict) not in {
+            Kind.RECONNECT,
+            Kind.BACK_OFF,
+        }
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -92,12 +95,12 @@ class RetryState:
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure.
 
-        Return None, and count nothing, after any other result, a `shared` failure, or a timeout in the queue.
+        Return None, and count nothing, after any other result, a `is_group_failure` failure, or a timeout in the queue.
         """
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
-        if result.shared or isinstance(failure, QueueTimeout):
+        if result.is_group_failure or isinstance(failure, QueueTimeout):
             return None
         self.tries += 1
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
@@ -113,7 +116,7 @@ class Conditions(NamedTuple):
     outage: bool = False
     jitter: float = 1.0
 
-    def rule_out(self, state: RetryState) -> bool:
+    def forbid_retry(self, state: RetryState) -> bool:
         """Whether a drain or an outage forbids another try of this event.
 
         In an outage, only events that have already reached the database go on, because their try may have committed.
@@ -161,16 +164,16 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
         return Acknowledge(verdict)
     if _is_blocked(state, result):
         return Release(Outcome.UNAVAILABLE, verdict, False, min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S))
-    if result.shared:
+    if result.is_group_failure:
         return TryAgain(0, _smaller_group(state, result))
     if isinstance(verdict, QueueTimeout):
         return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
         return _after_database_failure(state, verdict, conditions)
-    return _refused(state, verdict)
+    return _release_refused(state, verdict)
 
 
-def _refused(state: RetryState, verdict: Exception) -> Release:
+def _release_refused(state: RetryState, verdict: Exception) -> Release:
     if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
         # Nothing was tried, so no attempt is used. The delay grows with the leases instead, in case nobody knows it.
         return Release(verdict.outcome, verdict, False, retry_delay(state.epoch))
@@ -186,7 +189,7 @@ def retry_delay(attempt: int) -> float:
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
     """Whether the event is blocked by another transaction's lock, and should wait in Orbit instead of in the queue."""
     failure = result.verdict
-    if not isinstance(failure, NotCommitted) or not (result.suspect == 1 or result.group == 1):
+    if not isinstance(failure, NotCommitted) or not (result.suspect == 1 or result.group_size == 1):
         return False
     # An event in doubt may be blocked by its own earlier COMMIT. And if a later event of the task waits in the queue, a
     # release would let it overtake this event.
@@ -200,15 +203,15 @@ def _smaller_group(state: RetryState, result: TryResult) -> int:
     if result.suspect is not None:
         return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
-    if isinstance(failure, NotCommitted) and (_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
-        return result.group // 2
+    if isinstance(failure, NotCommitted) and (_failure_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
+        return result.group_size // 2
     return 1  # alone, because after halving, one half would wait for the locked row again
 
 
 def _after_database_failure(
     state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions
 ) -> Decision:
-    if failure.kind is Kind.DATA or conditions.rule_out(state):
+    if failure.kind is Kind.DATA or conditions.forbid_retry(state):
         return _give_up(state, failure)
     if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
         return Pause(Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, state.started)
@@ -233,7 +236,7 @@ def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Re
     return Release(Outcome.UNAVAILABLE, failure, False, 0)
 
 
-def _kind(failure: NotCommitted) -> Kind:
+def _failure_kind(failure: NotCommitted) -> Kind:
     """Return the kind of a group's failure.
 
     An error number that seems to ask for backing off is classified again, like an error of the handler's SQL, because a

@@ -47,8 +47,8 @@ class Health:
         self.reason = ""
         """What a person must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
-        self._doubts = 0
-        self._last_doubt: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
+        self._unconfirmed_in_a_row = 0
+        self._last_unconfirmed: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
         self._probes = 0
         self._idle = True
 
@@ -67,18 +67,18 @@ class Health:
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
         if not self.outage:
-            facts = {"errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}
-            _log.warning("database unavailable", **facts, paused=True)
+            fields = {"errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}
+            _log.warning("database unavailable", **fields, paused=True)
             self._begin_outage()
 
     def record_unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
         """Record a failure after which it is unknown whether `event` is committed. A group's failure counts once."""
         if len(self.in_doubt) < IN_DOUBT_MAX:
             self.in_doubt.setdefault(event.event_id, time.monotonic())
-        self._doubts += self._last_doubt is None or self._last_doubt[1] is not failure
-        self._last_doubt = event, failure
-        if self._doubts >= DOUBTS and not self.outage:
-            _log.warning("database does not confirm commits", unconfirmed=self._doubts, paused=True)
+        self._unconfirmed_in_a_row += self._last_unconfirmed is None or self._last_unconfirmed[1] is not failure
+        self._last_unconfirmed = event, failure
+        if self._unconfirmed_in_a_row >= DOUBTS and not self.outage:
+            _log.warning("database does not confirm commits", unconfirmed=self._unconfirmed_in_a_row, paused=True)
             self._begin_outage()
 
     def record_stored(self, event_ids: Iterable[str]) -> None:
@@ -87,7 +87,7 @@ class Health:
         Only this makes the waits between probes short again. Otherwise, a database that passes the probe but fails
         every event would cost many events an attempt.
         """
-        self._idle, self._probes, self._doubts = False, 0, 0
+        self._idle, self._probes, self._unconfirmed_in_a_row = False, 0, 0
         self.record_settled(event_ids)
 
     def record_settled(self, event_ids: Iterable[str]) -> None:
@@ -120,9 +120,9 @@ class Health:
         while True:
             await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
             self._probes += 1
-            if await probe(None if self._last_doubt is None else self._last_doubt[0], self._probes):
+            if await probe(None if self._last_unconfirmed is None else self._last_unconfirmed[0], self._probes):
                 break
-        self._doubts, self.reason = 0, ""
+        self._unconfirmed_in_a_row, self.reason = 0, ""
         self._outage.clear()
         _log.info("database available again", probes=self._probes)
 

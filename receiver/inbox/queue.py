@@ -27,7 +27,7 @@ from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import log_each
 from receiver.inbox.attempts import ATTEMPTS
-from receiver.inbox.calls import HandlerCalls, Pace, refusal
+from receiver.inbox.calls import GroupSizer, HandlerCalls, unknown_type_failure
 from receiver.inbox.decision import (
     LARGEST_GROUP,
     Acknowledge,
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
-SERIAL_S: Final = 5.0
+SERIAL_AFTER_DEADLOCK_S: Final = 5.0
 
 FinalDecision = Acknowledge | Release | Pause
 FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
@@ -61,7 +61,7 @@ FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
 class _Caller:
     decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
     """This queue needs no limit, because it never holds more than the caller's own entries."""
-    gone: bool = False
+    has_left: bool = False
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -133,7 +133,7 @@ class InboxQueue:
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
         # By `low_priority`, so that failing events do not shrink the groups of new ones.
-        self._pace = {False: Pace(), True: Pace()}
+        self._sizers = {False: GroupSizer(), True: GroupSizer()}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -158,7 +158,7 @@ class InboxQueue:
 
     def knows_task_type(self, event: Event) -> bool:
         """Whether the type of the event's task is no reason to refuse it."""
-        return refusal(self._store.on_result, event) is None
+        return unknown_type_failure(self._store.on_result, event) is None
 
     async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
         """Add events, and yield each final decision with its entries, without waiting for the others.
@@ -167,7 +167,7 @@ class InboxQueue:
         """
         if self._closed:
             raise RuntimeError("the queue is closed")
-        caller, left, now = _Caller(), len(entries), lease_clock.now()
+        caller, undecided, now = _Caller(), len(entries), lease_clock.now()
         for entry in entries:
             entry.caller = caller
             entry.low_priority |= not self.knows_task_type(entry.event)
@@ -175,19 +175,19 @@ class InboxQueue:
             if self._observer is not None and not entry.low_priority:
                 self._observer.arrived(entry.event)
         self._waiting.extend(entries)
-        asyncio.get_running_loop().call_soon(self._start)
+        asyncio.get_running_loop().call_soon(self._start_transactions)
         try:
-            while left:
+            while undecided:
                 decision, decided = await caller.decided.get()
-                left -= len(decided)
-                self._note_left(decided)
+                undecided -= len(decided)
+                self._notify_left(decided)
                 yield decision, decided
         finally:
-            caller.gone = True
-            if left:
-                self._note_left(entries)
+            caller.has_left = True
+            if undecided:
+                self._notify_left(entries)
 
-    def _note_left(self, entries: Sequence[Entry]) -> None:
+    def _notify_left(self, entries: Sequence[Entry]) -> None:
         if self._observer is not None:
             for entry in entries:
                 self._observer.left(entry.event)
@@ -213,36 +213,40 @@ class InboxQueue:
             raise Undecided(decision.outcome, decision.error)
         raise decision.error
 
-    def _start(self, *, overdue: bool = False) -> None:
+    def _start_transactions(self, *, overdue: bool = False) -> None:
         """Begin transactions up to the limit. Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), lease_clock.now()
         most = 0 if self._closed else 1 if now < self._serial_until else self._transactions
-        while self._waiting and len(self._running) < most and (overdue or not self._running or self._enough()):
+        while (
+            self._waiting
+            and len(self._running) < most
+            and (overdue or not self._running or self._has_enough_for_group())
+        ):
             if not (group := self._next_group(now)):
                 break
-            deadline = loop.time() + min(self._budget_s, min(one.deadline for one in group) - now)
-            calls = self._calls(group, deadline)
-            task = loop.create_task(self._try(group, deadline, calls), name="receiver-store")
-            task.add_done_callback(partial(self._ended, calls))
+            deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in group) - now)
+            calls = self._create_calls(group, deadline)
+            task = loop.create_task(self._store_group(group, deadline, calls), name="receiver-store")
+            task.add_done_callback(partial(self._on_transaction_done, calls))
             self._running[task] = group
             self.tally.count(len(group))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(LIMITS.patience_s, self._tick)
+            self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
-    def _tick(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self._end_waits()
-        self._start(overdue=True)
+        self._expire_waiting_entries()
+        self._start_transactions(overdue=True)
 
-    def _enough(self) -> bool:
+    def _has_enough_for_group(self) -> bool:
         if len(self._waiting) >= min(self._largest_group(self._waiting[0]), LIMITS.enough):
             return True
-        return 2 * sum(len(one.event.text) for one in self._waiting) >= LIMITS.enough_bytes
+        return 2 * sum(len(entry.event.text) for entry in self._waiting) >= LIMITS.enough_bytes
 
     def _largest_group(self, entry: Entry) -> int:
         if self._store.on_result is None:
             return entry.largest_group
-        return min(entry.largest_group, self._pace[entry.low_priority].group_size)
+        return min(entry.largest_group, self._sizers[entry.low_priority].group_size)
 
     def _next_group(self, now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
@@ -254,7 +258,7 @@ class InboxQueue:
         most, size = LARGEST_GROUP, 0
         while self._waiting and len(group) < most:
             one = self._waiting.popleft()
-            if one.caller.gone:
+            if one.caller.has_left:
                 continue
             names = one.event.task_id, one.event.event_id
             belongs = one.low_priority == group[0].low_priority if group else not (one.low_priority and retries_full)
@@ -274,25 +278,25 @@ class InboxQueue:
         self._waiting.extendleft(reversed(passed))
         return group
 
-    def _calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
+    def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
-        short_s = self._pace[False].short_try_s if all(one.short_try for one in group) else None
+        short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
-    async def _try(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
-        events = [one.event for one in group]
-        ATTEMPTS.set({one.event.event_id: one.attempt for one in group})  # this coroutine has a task of its own
+    async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
+        events = [entry.event for entry in group]
+        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})  # this coroutine has a task of its own
         discarded: set[str] = set()
         # Without a handler, the first delivery of an event skips this query: storing it changes none of the user's
         # rows.
         if self._find_discarded is not None and (calls is not None or group[0].low_priority):
-            discarded = await self._find_discarded([one.event.event_id for one in group if not one.is_requested])
-        wanted = [one for one in events if one.event_id not in discarded]
+            discarded = await self._find_discarded([entry.event.event_id for entry in group if not entry.is_requested])
+        wanted = [event for event in events if event.event_id not in discarded]
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
-        return [Discarded() if one.event_id in discarded else next(verdicts) for one in events]
+        return [Discarded() if event.event_id in discarded else next(verdicts) for event in events]
 
-    def _ended(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
+    def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
         group = self._running.pop(task)
         error: Exception | None = None
         try:
@@ -302,46 +306,46 @@ class InboxQueue:
         except Exception as failure:  # noqa: BLE001 - it belongs to the callers
             error = failure
         if calls is not None:
-            self._pace[group[0].low_priority].learn(calls, error)
+            self._sizers[group[0].low_priority].update(calls, error)
             if self._observer is not None:
                 for event, took_s in calls.durations:
                     self._observer.called(event, took_s)
         if error is None:
             self._decide(group, results)
         else:
-            self._failed(group, calls, error)
+            self._on_group_failed(group, calls, error)
         # After the callers have had their turn, so that their next events can join the next group.
-        asyncio.get_running_loop().call_soon(self._start)
+        asyncio.get_running_loop().call_soon(self._start_transactions)
 
-    def _failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
+    def _on_group_failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
-            facts = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
-            rows = [{"event_id": one.event.event_id, "task_id": one.event.task_id, **facts} for one in group]
+            fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
+            rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in group]
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
-            self._serial_until = lease_clock.now() + SERIAL_S
+            self._serial_until = lease_clock.now() + SERIAL_AFTER_DEADLOCK_S
         suspects = set() if calls is None else {event.event_id for event in calls.current}
-        later = {one.event.task_id for one in self._waiting}
-        if calls is not None and calls.stuck(error):
-            for one in (*group, *self._waiting):
-                one.short_try = not one.low_priority and suspects != {one.event.event_id}
+        waiting_task_ids = {entry.event.task_id for entry in self._waiting}
+        if calls is not None and calls.was_stuck(error):
+            for entry in (*group, *self._waiting):
+                entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
         results = []
-        for one in group:
-            in_failed_call = len(suspects) if one.event.event_id in suspects else 0
+        for entry in group:
+            in_failed_call = len(suspects) if entry.event.event_id in suspects else 0
             suspect = in_failed_call if suspects else None
-            results.append(TryResult(error, len(group), suspect, one.event.task_id in later))
+            results.append(TryResult(error, len(group), suspect, entry.event.task_id in waiting_task_ids))
         self._decide(group, results)
-        self._end_waits()  # if an outage has begun, no other event is tried
+        self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
-    def _end_waits(self) -> None:
+    def _expire_waiting_entries(self) -> None:
         """Decide about the entries that cannot wait any longer."""
         conditions = self._conditions()
-        late = {one for one in self._waiting if conditions.now > one.start_by or conditions.rule_out(one)}
+        late = {entry for entry in self._waiting if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
         if late:
-            ended = [one for one in self._waiting if one in late]
-            self._waiting = deque(one for one in self._waiting if one not in late)
+            expired = [entry for entry in self._waiting if entry in late]
+            self._waiting = deque(entry for entry in self._waiting if entry not in late)
             timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
-            self._decide(ended, [TryResult(timeout)] * len(ended))
+            self._decide(expired, [TryResult(timeout)] * len(expired))
 
     def _conditions(self) -> Conditions:
         jitter = random.random()  # noqa: S311 - spreads retries, guards nothing
@@ -350,10 +354,10 @@ class InboxQueue:
     def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
         """Decide about each entry. Put it back to the front of the queue, or hand the decision to its caller."""
         conditions = self._conditions()
-        again: list[Entry] = []
+        to_retry: list[Entry] = []
         final: dict[tuple[_Caller, FinalDecision], list[Entry]] = {}
         for entry, result in zip(entries, results, strict=True):
-            failure = None if isinstance(result.verdict, Applied) else self._note(entry, result)
+            failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
             decision = decide(entry, result, conditions)
             entry.sent = isinstance(decision, Acknowledge)
             if not isinstance(decision, TryAgain):
@@ -367,26 +371,26 @@ class InboxQueue:
             else:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
-            again.append(entry)
+            to_retry.append(entry)
         if not self._in_order:
             # These entries are of different tasks, so any order is right. Sorting keeps an entry that must run alone
             # from splitting the group of the others.
-            again.sort(key=lambda one: one.largest_group)
-        self._waiting.extendleft(reversed(again))
+            to_retry.sort(key=lambda entry: entry.largest_group)
+        self._waiting.extendleft(reversed(to_retry))
         for (caller, decision), decided in final.items():
             if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.record_failed(decision.error)
             elif isinstance(decision, Acknowledge):
-                self.health.record_stored(one.event.event_id for one in decided)
+                self.health.record_stored(entry.event.event_id for entry in decided)
             caller.decided.put_nowait((decision, decided))
 
-    def _note(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
+    def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
         failure = entry.count_failure(result)
         # A group's failure counts here too: its events may wait for the locks of their own stalled COMMIT.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
-        elif isinstance(result.verdict, EventRefused) and not result.shared:
+        elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:
             self.health.record_settled([entry.event.event_id])
         return failure
 

@@ -48,11 +48,11 @@ _insert: Final = insert(receiver_task_views).values(
 _new: Final = _insert.inserted
 # ON DUPLICATE KEY UPDATE uses any unique key, not only the primary key. If somebody has added another unique key, it
 # could update the view of another task.
-_same_view: Final = and_(*(_new[name] == _views[name] for name in _VIEW_KEY))
-_newer: Final = and_(_new.task_version > _views.task_version, _same_view)
+_is_same_view: Final = and_(*(_new[name] == _views[name] for name in _VIEW_KEY))
+_is_newer: Final = and_(_new.task_version > _views.task_version, _is_same_view)
 
 
-def _advance(allowed: ColumnElement[bool]) -> Statement:
+def _compile_view_upsert(allowed: ColumnElement[bool]) -> Statement:
     version = case(
         (allowed, _new.task_version),
         # This causes an error on purpose: a negative result from an unsigned column is out of range, in every SQL mode
@@ -75,14 +75,16 @@ def _advance(allowed: ColumnElement[bool]) -> Statement:
     )
 
 
-ADVANCE_VIEW: Final = _advance(_newer)
+ADVANCE_VIEW: Final = _compile_view_upsert(_is_newer)
 """Create or update the view. If it succeeds, the view has the event. If it fails with NOT_NEWER, an event was not newer
 than its task's view, which must then be read. This is also true for many rows in one statement."""
 
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
 """ADVANCE_VIEW for many views, in the order of their keys. Either all of them are updated, or none."""
 
-ADVANCE_UNLESS_SUCCEEDED: Final = RepeatedRow(_advance(and_(_newer, _views.state != literal_column("'SUCCEEDED'"))))
+ADVANCE_UNLESS_SUCCEEDED: Final = RepeatedRow(
+    _compile_view_upsert(and_(_is_newer, _views.state != literal_column("'SUCCEEDED'")))
+)
 """ADVANCE_MANY for events that the handler is about to get. It also fails with NOT_NEWER if a view has a success."""
 
 _EVENTS: Final = and_(
@@ -113,13 +115,13 @@ WAIT_FOR_INSERT: Final = compile_statement(
 """Wait until the session that has inserted an event has committed or rolled back."""
 
 
-def _move_time(by: str) -> Statement:
-    moved = receiver_inbox.c.accepted_at + literal_column(f"INTERVAL {by} MICROSECOND")
+def _compile_time_shift(microseconds: str) -> Statement:
+    moved = receiver_inbox.c.accepted_at + literal_column(f"INTERVAL {microseconds} MICROSECOND")
     return compile_statement(update(receiver_inbox).where(same(receiver_inbox, *_INBOX_KEY)).values(accepted_at=moved))
 
 
-MOVE_TIME: Final = _move_time("1")
-MOVE_TIME_BACK: Final = _move_time("-1")
+MOVE_TIME: Final = _compile_time_shift("1")
+MOVE_TIME_BACK: Final = _compile_time_shift("-1")
 """MOVE_TIME and MOVE_TIME_BACK together leave the row as it was, but MySQL must write both to its logs. The probe tests
 a real COMMIT with them."""
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
-from receiver.inbox.calls import HandlerCalls, refusal
+from receiver.inbox.calls import HandlerCalls, unknown_type_failure
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import (
@@ -43,15 +43,15 @@ if TYPE_CHECKING:
 STORE_TIMEOUT_S: Final = 5.0
 """The time limit of one transaction."""
 
-ROUNDS: Final = 3
+MAX_ROUNDS: Final = 3
 """How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
 
 LOOKAHEAD_GROUPS: Final = 16
 """Duplicates and stale events come in runs. After finding one, up to this many groups check for them before writing."""
 
-_FIRST: Final = Applied(applied=True, duplicate=False)
+_APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
-_KNOWN: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
+_DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
 
 Verdict: TypeAlias = "Applied | Exception"
 """What `Store.apply` returns or raises."""
@@ -89,7 +89,7 @@ class Store:
         self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         # For how many more groups duplicates, and stale events, are expected.
-        self._lookups = self._compares = 0
+        self._groups_to_look_up = self._groups_to_compare = 0
 
     async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
@@ -129,20 +129,23 @@ class Store:
             except InvalidEvent as error:
                 verdicts[event.event_id] = error
         try:
-            verdicts |= await self._reconcile(records, deadline, calls) if records else {}
+            verdicts |= await self._write_until_decided(records, deadline, calls) if records else {}
             return [verdicts[event.event_id] for event in events]
         except NotCommitted as error:
             if error.errno not in {DUPLICATE_KEY, NOT_NEWER}:
                 raise
             failure = error
-        raise await self._explained(failure, deadline)
+        raise await self._explain_key_violation(failure, deadline)
 
-    async def _reconcile(
+    async def _write_until_decided(
         self, records: Sequence[Record], deadline: float, calls: HandlerCalls | None
     ) -> dict[str, Verdict]:
         """Write the events as if all were new. After error 1062, compare digests and write the rest."""
-        lookup, compare = self._lookups > 0, self._compares > 0
-        self._lookups, self._compares = self._lookups - lookup, self._compares - compare
+        lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
+        self._groups_to_look_up, self._groups_to_compare = (
+            self._groups_to_look_up - lookup,
+            self._groups_to_compare - compare,
+        )
         verdicts: dict[str, Verdict] = {}
         duplicates = not_newer = 0
         while True:
@@ -150,7 +153,7 @@ class Store:
                 verdicts |= await self._known(records, deadline)
             if not (records := [record for record in records if record.event_id not in verdicts]):
                 return verdicts
-            if duplicates == ROUNDS:
+            if duplicates == MAX_ROUNDS:
                 raise NotCommitted(
                     DUPLICATE_KEY, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
                 )
@@ -158,7 +161,7 @@ class Store:
             try:
                 if calls is not None:
                     return verdicts | await calls.transact(self._lane, work, partial(self._wait_sql, records[0]))
-                return verdicts | await self._lane.run(work, budget_s=self._left(deadline))
+                return verdicts | await self._lane.run(work, budget_s=self._seconds_left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
                 lookup, duplicates = True, duplicates + 1
@@ -166,7 +169,7 @@ class Store:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
                 # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
-                if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == ROUNDS:
+                if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == MAX_ROUNDS:
                     raise
                 lookup, compare = False, True
 
@@ -180,14 +183,18 @@ class Store:
 
         If an event is not found, only the INSERT can tell for certain.
         """
-        given = {record.event_id: record.event.sha256 for record in records}
-        asked = {**self.scope, "event_ids": list(given)}
-        rows = await self._lane.read(lambda tx: tx.fetch_last(SELECT_MANY, asked), budget_s=self._left(deadline))
+        digests = {record.event_id: record.event.sha256 for record in records}
+        parameters = {**self.scope, "event_ids": list(digests)}
+        rows = await self._lane.read(
+            lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
+        )
         if rows:
-            self._lookups = min(len(records), LOOKAHEAD_GROUPS)
+            self._groups_to_look_up = min(len(records), LOOKAHEAD_GROUPS)
         return {
-            name: _KNOWN[bool(applied)] if sha256 == given[name] else EventConflict(name, sha256, given[name])
-            for name, sha256, applied in rows
+            event_id: _DUPLICATE[bool(applied)]
+            if sha256 == digests[event_id]
+            else EventConflict(event_id, sha256, digests[event_id])
+            for event_id, sha256, applied in rows
         }
 
     async def write(
@@ -203,15 +210,19 @@ class Store:
         if reads_views := compare or bool(names):
             await transaction.execute(inbox, duplicate_ok=True)
         older, succeeded = (
-            await self._compare(transaction, records, SELECT_VERSIONS, self.scope) if compare else ({}, set())
+            await self._compare_with_views(transaction, records, SELECT_VERSIONS, self.scope)
+            if compare
+            else ({}, set())
         )
         if older or succeeded:
-            self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
+            self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
         handled: dict[str, Verdict] = {}
         if newer and names:
             earlier = {"names": names, "queue_id": self.scope["queue_id"]}
-            handled, succeeded_earlier = await self._compare(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
+            handled, succeeded_earlier = await self._compare_with_views(
+                transaction, newer, SELECT_EARLIER_VERSIONS, earlier
+            )
             succeeded |= succeeded_earlier
             newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
         writes = [] if reads_views else [inbox]
@@ -224,16 +235,16 @@ class Store:
         if calls is not None:
             due = [one for one in events if one.task_id not in succeeded]
             # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
-            if unknown := {one.event_id: error for one in due if (error := refusal(self.on_result, one))}:
+            if unknown := {one.event_id: error for one in due if (error := unknown_type_failure(self.on_result, one))}:
                 raise _Conflicts(unknown)
             await calls.handle(transaction, due)
             if self.on_result is not None:
                 await self.on_result.conclude(transaction, due)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
-        return older | handled | {event.event_id: _FIRST for event in events}
+        return older | handled | {event.event_id: _APPLIED for event in events}
 
-    async def _compare(
+    async def _compare_with_views(
         self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
     ) -> tuple[dict[str, Verdict], set[str]]:
         """Lock the events' views, and compare the events with them.
@@ -244,7 +255,7 @@ class Store:
         events = {record.task_id: record.event for record in records}
         rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
         older = {
-            event.event_id: _not_newer(event, version, last_event_id)
+            event.event_id: _verdict_if_not_newer(event, version, last_event_id)
             for task_id, version, last_event_id, _ in rows
             if (event := events[task_id]).task_version <= version
         }
@@ -254,16 +265,16 @@ class Store:
             await transaction.execute(MARK_STALE, {**self.scope, "event_ids": stale})
         return older, {task_id for task_id, _, _, state in rows if state == "SUCCEEDED"}
 
-    async def _explained(self, failure: NotCommitted, deadline: float) -> NotCommitted:
+    async def _explain_key_violation(self, failure: NotCommitted, deadline: float) -> NotCommitted:
         """Return the error to raise for an unexpected key violation: a configuration error if the tables were changed.
 
         If somebody adds a unique key while the program runs, it can refuse all events.
         """
         try:
-            found = await self._lane.read(lambda tx: read_tables(tx, SHAPES), budget_s=self._left(deadline))
+            tables = await self._lane.read(lambda tx: read_tables(tx, SHAPES), budget_s=self._seconds_left(deadline))
         except NotCommitted:
             return failure
-        problems = judge_shape(SHAPES, found).breaking
+        problems = judge_shape(SHAPES, tables).breaking
         if not problems:
             return failure
         reason = "; ".join(str(problem) for problem in problems)
@@ -278,15 +289,15 @@ class Store:
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(SELECT_MANY, scope), budget_s=budget_s)}
 
     @staticmethod
-    def _left(deadline: float) -> float:
+    def _seconds_left(deadline: float) -> float:
         return deadline - asyncio.get_running_loop().time()
 
 
-def _not_newer(event: Event, version: int, last_event_id: str) -> Verdict:
+def _verdict_if_not_newer(event: Event, version: int, last_event_id: str) -> Verdict:
     if version > event.task_version:
         return _STALE
     if last_event_id != event.event_id:
         # Only the view's current version can conflict. An event with an older version is always stale.
         return VersionConflict(event.event_id, event.task_id, event.task_version)
     # The view was updated by this event, but its inbox row was deleted, or has an earlier name. It is now written.
-    return _KNOWN[True]
+    return _DUPLICATE[True]

@@ -23,8 +23,8 @@ _ADVICE: Final = {
 class AtomicTransaction:
     """A `Transaction`. The methods raise Django's errors."""
 
-    if_open = "remove the outer atomic"
-    if_broken = (
+    advice_if_open = "remove the outer atomic"
+    advice_if_broken = (
         "it must not close the connection, nor catch a deadlock, nor catch another database error without an inner"
         " atomic"
     )
@@ -69,12 +69,12 @@ class AtomicTransaction:
         """Also set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
         connection, set_rollback = self.connection, self.connection.set_rollback
 
-        def note(rollback: bool) -> None:
+        def record_rollback(rollback: bool) -> None:
             set_rollback(rollback)
             if not any(connection.savepoint_ids):  # otherwise, it only concerns an inner block
                 self.wants_rollback = rollback
 
-        self.wants_rollback, connection.set_rollback = False, note
+        self.wants_rollback, connection.set_rollback = False, record_rollback
         try:
             return function(*args, **kwargs)
         finally:
@@ -84,7 +84,7 @@ class AtomicTransaction:
         """Each thread has its own connection."""
         return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
 
-    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a function in an ordinary transaction, or in a savepoint."""
         with transaction.atomic(self.connection.alias):
             return function(*args, **kwargs)
@@ -97,12 +97,12 @@ class AtomicTransaction:
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
         """Execute one of our statements, and return how many rows it has found."""
-        with self._executed(sql, values) as cursor:
+        with self._cursor_after(sql, values) as cursor:
             return int(cursor.rowcount)
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
         """Return the rows of one of our queries."""
-        with self._executed(sql, values) as cursor:
+        with self._cursor_after(sql, values) as cursor:
             return list(cursor.fetchall())
 
     def prepare_commit(self) -> None:
@@ -145,13 +145,13 @@ class AtomicTransaction:
             self.connection.close()
 
     @contextmanager
-    def beside(self) -> Iterator[AtomicTransaction]:
+    def separate_connection(self) -> Iterator[AtomicTransaction]:
         """Yield a new connection whose settings can be changed."""
         with closing(connections.create_connection(self.connection.alias)) as connection:
             yield AtomicTransaction(connection)
 
     @contextmanager
-    def _executed(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
+    def _cursor_after(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
         with self.connection.cursor() as cursor:
             try:
                 cursor.execute(qualify_tables(sql, self._database) if self._database else sql, values)

@@ -19,33 +19,33 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
-from receiver.receipts.commits import note_commit
-from receiver.receipts.pending_work import OF_SESSIONS, WRITERS, is_write
+from receiver.receipts.commits import warn_about_commit
+from receiver.receipts.pending_work import SESSION_CONNECTIONS, WRITING_TRANSACTIONS, is_write
 from receiver.receipts.runs import logged_error
 
 if TYPE_CHECKING:
-    from receiver.receipts.guarded import Guard
+    from receiver.receipts.guarded import CommitGuard
 
-_CURRENT: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_binding", default=None)
+_CURRENT_BINDING: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_binding", default=None)
 
 
 class Binding:
     """One call of the function. `stale` has the instances that earlier calls have added before their rollback."""
 
-    def __init__(self, guard: Guard, stale: WeakSet[InstanceState[Any]]) -> None:
+    def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]]) -> None:
         self.guard, self.is_active = guard, False
-        self._engine, self._caller = guard.connection.engine, _caller()
+        self._engine, self._owner = guard.connection.engine, _thread_and_task()
         self._sessions: list[Session] = []
         self._registries: set[scoped_session[Any]] = set()
-        self._other_binds: WeakSet[Connection] = WeakSet()
-        self._independent: set[SessionTransaction] = set()
+        self._other_connections: WeakSet[Connection] = WeakSet()
+        self._read_only_outer: set[SessionTransaction] = set()
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
         self._stale = stale
 
     @contextmanager
-    def applied(self) -> Iterator[None]:
+    def activate(self) -> Iterator[None]:
         """At the end, the sessions commit or roll back, so that none keeps the connection."""
-        token, self.is_active = _CURRENT.set(self), True
+        token, self.is_active = _CURRENT_BINDING.set(self), True
         try:
             yield
             for session in reversed(self._sessions):
@@ -53,16 +53,18 @@ class Binding:
                     session.commit()
         finally:
             self.is_active = False
-            _CURRENT.reset(token)
+            _CURRENT_BINDING.reset(token)
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            OF_SESSIONS.discard(self.guard.connection)  # it still writes the held tasks, perhaps inside an outer call
+            SESSION_CONNECTIONS.discard(
+                self.guard.connection
+            )  # it still writes the held tasks, perhaps inside an outer call
 
     def can_cover(self, session: Session, engine: object) -> bool:
         """Whether an inner call of `once` can use the connection with this session."""
         is_free = session in self._sessions or not session.in_transaction()
-        return is_free and engine is self._engine and _caller() == self._caller
+        return is_free and engine is self._engine and _thread_and_task() == self._owner
 
     def cover(self, session: Session, source: object) -> None:
         """Let a session use the connection, and also its successors if its source is a scoped session."""
@@ -71,7 +73,7 @@ class Binding:
         if isinstance(source, scoped_session):
             self._registries.add(source)
 
-    def forget_writes(self) -> None:
+    def reset_after_rollback(self) -> None:
         """After the real rollback, correct the sessions, which believe that they have committed."""
         for state in self._added:
             self._stale.add(state)
@@ -80,7 +82,7 @@ class Binding:
         for session in self._sessions:
             session.expire_all()
 
-    def note_added(self, session: Session, state: InstanceState[Any]) -> None:
+    def on_instance_added(self, session: Session, state: InstanceState[Any]) -> None:
         """An instance that was flushed before has no changes any more, so a repeated call would not write it."""
         if state in self._stale:
             raise logged_error(
@@ -90,40 +92,44 @@ class Binding:
         if self.covers(session):
             self._added.add(state)
 
-    def connect(self, transaction: SessionTransaction, usual: Callable[..., Any], bind: Any, options: Any) -> Any:
+    def connect(
+        self, transaction: SessionTransaction, default_connect: Callable[..., Any], bind: Any, options: Any
+    ) -> Any:
         """Return the connection that a session's transaction uses for an engine."""
         session, connection = transaction.session, self.guard.connection
         if not self.is_active:
-            return usual(bind, options)
+            return default_connect(bind, options)
         is_covered = self.covers(session)
         if not (bind is connection or (is_covered and bind is self._engine)):
-            other = usual(bind, options)
+            other = default_connect(bind, options)
             if is_covered and not isinstance(bind, Connection):
-                self._other_binds.add(other)
+                self._other_connections.add(other)
             return other
         self.guard.require_intact()
-        has_only_read = not connection.in_nested_transaction() and connection.get_transaction() not in WRITERS
+        has_only_read = (
+            not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
+        )
         mode, session.join_transaction_mode = session.join_transaction_mode, "create_savepoint"
         try:
-            usual(connection, options)
+            default_connect(connection, options)
         finally:
             session.join_transaction_mode = mode
         if has_only_read and connection.in_nested_transaction():
-            self._independent.add(transaction)
+            self._read_only_outer.add(transaction)
         return connection
 
-    def note_end(self, transaction: SessionTransaction) -> None:
+    def on_transaction_end(self, transaction: SessionTransaction) -> None:
         """An outer session that has only read is often closed without a commit, which must not undo an inner one."""
-        if transaction in self._independent and not self.guard.is_broken:
-            self._independent.remove(transaction)
-            self.guard.keep()
+        if transaction in self._read_only_outer and not self.guard.is_broken:
+            self._read_only_outer.remove(transaction)
+            self.guard.set_savepoint()
 
     def check_statement(self, connection: Connection, sql: str, context: object) -> None:
         """Refuse a write of a session that has another connection, even if it has got that before the call."""
         if connection is self.guard.connection:
             return
-        is_second_session = connection.engine is self._engine and connection in OF_SESSIONS
-        if (is_second_session or connection in self._other_binds) and is_write(sql, context):
+        is_second_session = connection.engine is self._engine and connection in SESSION_CONNECTIONS
+        if (is_second_session or connection in self._other_connections) and is_write(sql, context):
             raise logged_error(
                 "once: the function writes through a second session or engine, which its receipt does not cover; use"
                 " the session of once, or `engine.begin()` for a write that may be repeated"
@@ -131,7 +137,7 @@ class Binding:
 
     def covers(self, session: Session) -> bool:
         """Whether a session uses the connection."""
-        if session not in self._sessions and _caller()[0] == self._caller[0]:
+        if session not in self._sessions and _thread_and_task()[0] == self._owner[0]:
             for scoped in self._registries:
                 if scoped.registry.has() and scoped() is session:
                     self._sessions.append(session)
@@ -140,11 +146,11 @@ class Binding:
 
 def current_binding() -> Binding | None:
     """Return the binding of the function that is running."""
-    binding = _CURRENT.get()
+    binding = _CURRENT_BINDING.get()
     return binding if binding is not None and binding.is_active else None
 
 
-def _caller() -> tuple[int, object]:
+def _thread_and_task() -> tuple[int, object]:
     try:
         return threading.get_ident(), asyncio.current_task()
     except RuntimeError:  # the thread has no event loop
@@ -154,22 +160,22 @@ def _caller() -> tuple[int, object]:
 @event.listens_for(Session, "after_transaction_create")
 def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None and (binding := current_binding()):
-        usual = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
-        vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, usual)
+        default_connect = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
+        vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, default_connect)
 
 
 @event.listens_for(Session, "after_transaction_end")
 def _on_end(_session: Session, transaction: SessionTransaction) -> None:
     if binding := current_binding():
         vars(transaction).pop("_connection_for_bind", None)  # it is a reference cycle
-        binding.note_end(transaction)
+        binding.on_transaction_end(transaction)
 
 
 @event.listens_for(Session, "after_commit")
 def _on_commit(session: Session) -> None:
     # The end of `begin_nested()` has this event too.
     if (binding := current_binding()) and not session.in_nested_transaction() and binding.covers(session):
-        note_commit()
+        warn_about_commit()
 
 
 @event.listens_for(Engine, "do_execute")
@@ -187,4 +193,4 @@ def _on_bare_statement(cursor: object, sql: str, context: Any) -> None:
 @event.listens_for(Session, "before_attach", raw=True)
 def _on_add(session: Session, state: InstanceState[Any]) -> None:
     if binding := current_binding():
-        binding.note_added(session, state)
+        binding.on_instance_added(session, state)

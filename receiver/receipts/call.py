@@ -31,17 +31,17 @@ from receiver.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
 from receiver.receipts.functions import identity_of
-from receiver.receipts.notes import NO_NOTE, OWN_KEY, Note, describe_key
+from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
 from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
-from receiver.receipts.stale_sessions import end_earlier_holder
+from receiver.receipts.stale_sessions import kill_stale_session
 from receiver.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction
 
-CALLS: Final = 5
+MAX_CALLS: Final = 5
 """How often one call of `once` calls its function at most."""
-_PAUSE_S: Final = 0.1
+_MAX_PAUSE_S: Final = 0.1
 
 _DUPLICATE: Final = 1062
 _LOCK_WAIT_TIMEOUT: Final = 1205
@@ -49,7 +49,7 @@ _DEADLOCK: Final = 1213
 _NO_ANSWER: Final = 2013
 """A wait for a lock ends with this if the application's `read_timeout` is the shorter limit."""
 
-INSIDE: Final[ContextVar[Transaction | None]] = ContextVar("receiver_inside_once", default=None)
+CURRENT_TRANSACTION: Final[ContextVar[Transaction | None]] = ContextVar("receiver_inside_once", default=None)
 """The transaction of the call whose function is running."""
 
 _standard_log: Final = getLogger("receiver.once")
@@ -65,7 +65,7 @@ def name_of(function: Callable[..., object]) -> str:
 
 
 @lru_cache(256)
-def _warn_of_loss(name: str, loss: str) -> None:
+def _warn_of_unstorable_value(name: str, loss: str) -> None:
     _standard_log.warning(
         "once: the return value of %s cannot be stored as it is: %s. This call returns the original, but a later"
         " attempt that skips it raises RuntimeError, even if it ignores the value; return plain data, or nothing",
@@ -74,7 +74,7 @@ def _warn_of_loss(name: str, loss: str) -> None:
     )
 
 
-class Call:
+class OnceCall:
     """`key` is the text of a step's key, or empty. `note` is stored beside the receipt."""
 
     def __init__(
@@ -83,63 +83,65 @@ class Call:
         self._run, self._transaction, self._function = run, transaction, function
         self._key, self._note = key, note
         self._step = receipts.step_of(run.scope, key)
-        self._row = run.columns | {"step": self._step, "value": None} | note.columns(self._step)
-        self._found_note = NO_NOTE
+        self._parameters = run.columns | {"step": self._step, "value": None} | note.columns(self._step)
+        self._stored_note = NO_NOTE
         """That of the committed receipt."""
         self._has_sent_commit = False
         self._earlier_interruption = run.attempt.interruption
-        self._latest: values.Stored | None = None
+        self._last_result: values.Stored | None = None
         """What the function has returned in its latest call."""
 
-    def value_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
         self._run.check_can_have_receipt()
         if self._transaction.is_open:
-            raise self._misuse(f"was called inside a transaction, so it cannot commit; {self._transaction.if_open}")
-        if self._key and (stored := self._run.finished.value_of(self._step)) is not None:
+            raise self._usage_error(
+                f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
+            )
+        if self._key and (stored := self._run.receipt_cache.value_of(self._step)) is not None:
             if self._note.content is not None:  # notes sort first, so a copy that has a receipt also has its note
-                self._found_note = Note.parse(self._run.finished.value_of(receipts.note_step_of(self._step)))
-            return self._skip(stored)
+                self._stored_note = Note.parse(self._run.receipt_cache.value_of(receipts.note_step_of(self._step)))
+            return self._skip_call(stored)
         try:
-            receipt = self._commit_unless_stopped(args, kwargs)
+            receipt = self._commit_within_attempt(args, kwargs)
         except _RolledBack as rolled_back:
             return rolled_back.args[0]
         if receipt.value is None:
-            raise self._misuse(
+            raise self._usage_error(
                 "was committed halfway by a statement such as TRUNCATE or CREATE TABLE, and has not finished, so it"
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
         is_own = receipt.attempt_id == self._run.context.attempt_id
-        if own_key := self._note.own_key_beside(self._found_note, is_retry=self._run.is_retry and not is_own):
-            own = Call(self._run, self._transaction, self._function, own_key, Note(content=self._note.content))
-            return own.value_for(args, kwargs)
+        if own_key := self._note.separate_key(self._stored_note, is_retry=self._run.is_retry and not is_own):
+            own = OnceCall(self._run, self._transaction, self._function, own_key, Note(content=self._note.content))
+            return own.call_or_skip(args, kwargs)
         if not is_own:
-            return self._skip(receipt.value)
+            return self._skip_call(receipt.value)
         if not self._has_sent_commit:
-            raise self._used_twice()
-        assert self._latest is not None
-        if self._latest.loss is not None:
-            _warn_of_loss(name_of(self._function), self._latest.loss)
+            raise self._reused_key_error()
+        assert self._last_result is not None
+        if self._last_result.loss is not None:
+            _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
         self._transaction.run_commit_hooks()
-        return self._latest.value
+        return self._last_result.value
 
-    def _commit_unless_stopped(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call `_commit` as an open transaction of the attempt, and leave the connection clean however it ends."""
+    def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
+        """Call `_commit_with_retries` as an open transaction of the attempt, and leave the connection clean however it ends."""
         try:
             with self._run.attempt.transactions.one_open(is_async=self._transaction.sleep_on_loop is not None):
                 try:
-                    return self._commit(args, kwargs)
+                    return self._commit_with_retries(args, kwargs)
                 except BaseException as error:
                     if not self._key:
                         self._run.failed_without_key.add(identity_of(self._function))
-                    self._account_for(error)
+                    self._handle_stop(error)
                     raise
                 finally:
                     self._transaction.roll_back(reconnect=self._has_damaged_connection)
         except AttemptEnded:
             raise logged_error(AFTER_END_MESSAGE.format("once")) from None
 
-    def _account_for(self, error: BaseException) -> None:
+    def _handle_stop(self, error: BaseException) -> None:
         """Record the stop that has ended the call, and raise an interruption that a library has hidden."""
         interruption = self._interruption
         if (interruption is not None or not isinstance(error, Exception)) and (stop := self._run.reason_to_stop()):
@@ -166,14 +168,14 @@ class Call:
         """Whether the next answer on the connection may be that of an earlier statement."""
         return (interruption := self._interruption) is not None and interruption.is_in_database
 
-    def _commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
+    def _commit_with_retries(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
         """Return the committed receipt, whoever has written it."""
         failures: list[Exception] = []
-        while (receipt := self._begin_patiently()) is None:
+        while (receipt := self._begin_with_retries()) is None:
             self._has_sent_commit = False
             # Only a lease that has outlasted the INSERT proves that retention has not removed an earlier receipt.
             self._run.check_before_commit()
-            if len(failures) == CALLS:  # only now is it certain that the last one has not committed
+            if len(failures) == MAX_CALLS:  # only now is it certain that the last one has not committed
                 raise failures[-1]
             try:
                 return self._call_and_commit(args, kwargs)
@@ -187,37 +189,37 @@ class Call:
             self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
             outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
-            self._sleep(random.uniform(0, _PAUSE_S))  # noqa: S311 - separates two rivals
+            self._sleep(random.uniform(0, _MAX_PAUSE_S))  # noqa: S311 - separates two rivals
         return receipt
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        token = INSIDE.set(self._transaction)
+        token = CURRENT_TRANSACTION.set(self._transaction)
         try:
             value = self._transaction.call(self._function, args, kwargs)
         finally:
-            INSIDE.reset(token)
+            CURRENT_TRANSACTION.reset(token)
         if self._interruption is not None and self._has_damaged_connection:
             raise self._interruption.error  # the function has caught it, but no answer can be trusted any more
-        stored = self._latest = self._stored(value)
+        stored = self._last_result = self._serialize(value)
         if self._transaction.wants_rollback:
             raise _RolledBack(stored.value)
         if not self._transaction.is_broken:
             self._transaction.prepare_commit()  # it can break the transaction: Celery's signals catch all errors
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt.
-        row = self._row | {"value": stored.text}
+        row = self._parameters | {"value": stored.text}
         if self._transaction.is_broken or self._transaction.execute(receipts.STORE_VALUE, row) != 1:
-            raise self._misuse(
-                f"has lost its transaction, so none of its rows are written; {self._transaction.if_broken}"
+            raise self._usage_error(
+                f"has lost its transaction, so none of its rows are written; {self._transaction.advice_if_broken}"
             ) from self._transaction.caught_error
         self._run.check_before_commit()
         self._has_sent_commit = True
         # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
-        with self._waiting():
+        with self._stoppable_waits():
             outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(self._run.context.attempt_id, 0, stored.text)
 
-    def _stored(self, value: object) -> values.Stored:
+    def _serialize(self, value: object) -> values.Stored:
         """Raises RuntimeError for a value that has no stored form."""
         try:
             if is_awaitable(value):
@@ -227,7 +229,7 @@ class Call:
             return values.dump(value, self._function, is_encrypted=has_decrypted())
         except ValueError as error:
             # No ValueError, which a loop would take for a malformed row.
-            raise self._misuse(
+            raise self._usage_error(
                 f"was rolled back, because its return value cannot be stored: {error}; return plain data, such as a"
                 " primary key"
             ) from None
@@ -239,16 +241,16 @@ class Call:
         self._transaction.sleep_on_loop(seconds)
         return self._run.context.cancelled.is_set()
 
-    def _waiting(self) -> AbstractContextManager[None]:
+    def _stoppable_waits(self) -> AbstractContextManager[None]:
         """The task's own way to wait also pauses its time limits, but would block an event loop."""
         if outages.waits_out_outages() and self._transaction.sleep_on_loop is None:
             return nullcontext()
         return outages.waiting_out_outages(outages.OutageWaiter(self._sleep))
 
-    def _begin_patiently(self) -> receipts.Receipt | None:
-        with self._waiting():
+    def _begin_with_retries(self) -> receipts.Receipt | None:
+        with self._stoppable_waits():
             try:
-                return outages.retry_during_outage(self._begin, self._is_temporary)
+                return outages.retry_during_outage(self._begin_and_insert, self._is_temporary)
             except Exception as error:
                 if not self._is_temporary(error):
                     raise
@@ -256,40 +258,42 @@ class Call:
                 stop = None if self._has_sent_commit else self._run.reason_to_stop()
                 raise self._run.attempt.record_stop(stop or Stopped) from error
 
-    def _begin(self) -> receipts.Receipt | None:
+    def _begin_and_insert(self) -> receipts.Receipt | None:
         """Return the committed receipt, or None with an open transaction that has inserted it."""
         if not self._has_sent_commit:  # otherwise, this only learns how the COMMIT has ended
             self._run.check_before_call(is_step=bool(self._key))
         try:
             self._transaction.begin()
-            return self._insert()
+            return self._insert_receipt()
         except Exception as error:
             self._transaction.roll_back(reconnect=self._transaction.is_outage(error))
             if self._transaction.errno_of(error) in {_LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
-                end_earlier_holder(self._transaction, self._row, name_of(self._function))
+                kill_stale_session(self._transaction, self._parameters, name_of(self._function))
             raise
 
-    def _insert(self) -> receipts.Receipt | None:
+    def _insert_receipt(self) -> receipts.Receipt | None:
         try:
-            self._transaction.execute(receipts.INSERT_WITH_NOTE if any(self._note) else receipts.INSERT, self._row)
+            self._transaction.execute(
+                receipts.INSERT_WITH_NOTE if any(self._note) else receipts.INSERT, self._parameters
+            )
         except Exception as error:
             if self._transaction.errno_of(error) != _DUPLICATE:
                 raise
         else:
             return None
         # Still in the transaction, so that no proxy sends these queries to a replica.
-        (row,) = self._transaction.fetch(receipts.READ, self._row)
+        (row,) = self._transaction.fetch(receipts.READ, self._parameters)
         if any(self._note):
-            note_row = self._row | {"step": receipts.note_step_of(self._step)}
+            note_row = self._parameters | {"step": receipts.note_step_of(self._step)}
             for *_, text in self._transaction.fetch(receipts.READ, note_row):
-                self._found_note = Note.parse(text)
-        self._run.finished.load(self._receipts_of_other_attempts())
+                self._stored_note = Note.parse(text)
+        self._run.receipt_cache.load(self._receipts_of_other_attempts())
         return receipts.Receipt(*row)
 
     def _receipts_of_other_attempts(self) -> Iterator[list[tuple[str, str]]]:
         after = ""
         while True:
-            rows = self._transaction.fetch(receipts.SHORT_VALUES, self._row | {"after": after})
+            rows = self._transaction.fetch(receipts.SHORT_VALUES, self._parameters | {"after": after})
             yield rows
             if len(rows) < receipts.PAGE_SIZE:
                 return
@@ -299,32 +303,36 @@ class Call:
         errno = self._transaction.errno_of(error)
         return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or self._transaction.is_outage(error))
 
-    def _skip(self, stored: str) -> Any:
+    def _skip_call(self, stored_value: str) -> Any:
         self._run.check_before_commit()  # the code between the steps must stop too
-        if not self._run.finished.use(self._step):
-            raise self._used_twice()
-        call = f"once: {name_of(self._function)} got {describe_key(self._key)}"
-        self._run.require_same_content(self._found_note.content, self._note.content, call)
-        if self._note.is_of_other_function(self._found_note):
+        if not self._run.receipt_cache.mark_used(self._step):
+            raise self._reused_key_error()
+        description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
+        self._run.require_same_content(self._stored_note.content, self._note.content, description)
+        if self._note.is_of_other_function(self._stored_note):
             _standard_log.warning(
                 "%s, and is skipped because %s has committed without one; unless a deploy has replaced that function,"
                 " the task's work is missing, and each call needs a key",
-                call,
-                self._found_note.function,
+                description,
+                self._stored_note.function,
             )
         try:
-            return values.load(stored, self._function)
+            return values.load(stored_value, self._function)
         except values.Unreadable as error:
-            raise self._misuse(
+            raise self._usage_error(
                 f"has committed in an earlier attempt, but its return value cannot be restored: {error}; its rows are"
                 " written, so do not send the task anew. Let the function return nothing, annotate it with `-> None`,"
                 " read what the task needs from its rows, and retry the task"
             ) from None
 
-    def _used_twice(self) -> RuntimeError:
-        if not self._key or self._key.startswith(OWN_KEY):
-            return self._misuse("is this task's second call without a key; give each its own: once(function, key=...)")
-        return self._misuse(f"got {describe_key(self._key)}, which this task has already used; each call needs its own")
+    def _reused_key_error(self) -> RuntimeError:
+        if not self._key or self._key.startswith(SEPARATE_KEY_PREFIX):
+            return self._usage_error(
+                "is this task's second call without a key; give each its own: once(function, key=...)"
+            )
+        return self._usage_error(
+            f"got {describe_key(self._key)}, which this task has already used; each call needs its own"
+        )
 
-    def _misuse(self, problem: str) -> RuntimeError:
+    def _usage_error(self, problem: str) -> RuntimeError:
         return logged_error(f"once: {name_of(self._function)} {problem}")

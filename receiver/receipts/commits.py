@@ -18,10 +18,10 @@ from receiver.receipts.call import name_of
 if TYPE_CHECKING:
     from types import FrameType
 
-_PASS_IT_ON: Final = frozenset({"sqlalchemy", "flask_sqlalchemy", "contextlib"})
-_COMMIT_THEMSELVES: Final = frozenset(f"receiver.receipts.{name}" for name in ("binding", "guarded", "sessions"))
+_LIBRARY_PACKAGES: Final = frozenset({"sqlalchemy", "flask_sqlalchemy", "contextlib"})
+_OUR_COMMITTING_MODULES: Final = frozenset(f"receiver.receipts.{name}" for name in ("binding", "guarded", "sessions"))
 
-_FUNCTION: Final[ContextVar[Callable[..., Any] | None]] = ContextVar("receiver_once_function", default=None)
+_CURRENT_FUNCTION: Final[ContextVar[Callable[..., Any] | None]] = ContextVar("receiver_once_function", default=None)
 _WARNED: Final[set[tuple[str, str]]] = set()
 """The functions by name and place, because a closure or a partial is a new object for each step."""
 
@@ -29,29 +29,29 @@ _standard_log: Final = getLogger("receiver.once")
 
 
 @contextmanager
-def running(function: Callable[..., Any]) -> Iterator[None]:
+def attribute_commits_to(function: Callable[..., Any]) -> Iterator[None]:
     """Attribute the commits of this block to a function."""
-    token = _FUNCTION.set(function)
+    token = _CURRENT_FUNCTION.set(function)
     try:
         yield
     finally:
-        _FUNCTION.reset(token)
+        _CURRENT_FUNCTION.reset(token)
 
 
-def note_commit() -> None:
+def warn_about_commit() -> None:
     """Warn if this is the first commit of the running function in this process. Call it from a commit's hook."""
-    if (function := _FUNCTION.get()) is None:
+    if (function := _CURRENT_FUNCTION.get()) is None:
         return
     name, definition = name_of(function), _definition_of(function)
     if (name, definition) in _WARNED:
         return
-    inner = []
-    for frame in dropwhile(is_ours, _frames()):  # the first ones are the hook's
+    user_frames = []
+    for frame in dropwhile(is_ours, _caller_frames()):  # the first ones are the hook's
         if is_ours(frame):
-            if frame.f_globals["__name__"] in _COMMIT_THEMSELVES:  # as at the end of an inner call of `once`
+            if frame.f_globals["__name__"] in _OUR_COMMITTING_MODULES:  # as at the end of an inner call of `once`
                 return
             break
-        inner.append(frame)
+        user_frames.append(frame)
     _WARNED.add((name, definition))
     _standard_log.warning(
         "once: %s commits at %s, which only sets a savepoint. Until the function has returned, others see none of its"
@@ -59,19 +59,21 @@ def note_commit() -> None:
         " it has released a lock of its own or deleted a file. Remove the commit. If it must be a real one, use"
         " first_time instead of once, with a key for each transaction that the function commits",
         name,
-        _line_of_application(inner) or f"an unknown line (it begins at {definition})",
+        _line_of_application(user_frames) or f"an unknown line (it begins at {definition})",
     )
 
 
 def _line_of_application(frames: list[FrameType]) -> str | None:
     """There is none if another asyncio task or thread commits, as with `asyncio.shield(session.commit())`."""
     # A method named `commit`, as in a subclass of Session, only passes the call on too.
-    own = (frame for frame in frames if _package_of(frame) not in _PASS_IT_ON and frame.f_code.co_name != "commit")
+    own = (
+        frame for frame in frames if _package_of(frame) not in _LIBRARY_PACKAGES and frame.f_code.co_name != "commit"
+    )
     frame = next(takewhile(lambda frame: _package_of(frame) not in sys.stdlib_module_names, own), None)
     return None if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
-def _frames() -> Iterator[FrameType]:
+def _caller_frames() -> Iterator[FrameType]:
     """Yield the callers from the inside out. An async session commits in a greenlet, whose parent has the rest."""
     greenlets = sys.modules.get("greenlet")
     greenlet = greenlets.getcurrent() if greenlets else None

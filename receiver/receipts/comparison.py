@@ -18,7 +18,7 @@ from orbit.sdk.usercode.exceptions import class_name
 from orbit.sdk.usercode.results import step_to
 from orbit.sdk.usercode.standins import plain
 
-_BASES: Final = (dict, list, tuple, set, frozenset)
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 
 class Change(NamedTuple):
@@ -29,9 +29,9 @@ class Change(NamedTuple):
     """Whether the manual names it: a subclass becomes its base, a record plain JSON, or a field its declared type."""
 
 
-def changes(given: object, loaded: object, hint: object) -> Iterator[Change]:
+def changes(original: object, loaded: object, hint: object) -> Iterator[Change]:
     """Yield the differences. `hint` is the function's return annotation. It can run any code of the values."""
-    return _changes(given, loaded, Place("$", alternatives(hint), converted=False, name_keys=False))
+    return _compare(original, loaded, Place("$", alternatives(hint), converted=False, name_keys=False))
 
 
 def is_record(value: object) -> bool:
@@ -46,105 +46,107 @@ def parts_of(value: Any) -> dict[Any, Any]:
         return fields | ((value.model_extra or {}) if is_model(type(value)) else {})
     if isinstance(value, dict):
         return dict(value.items())
-    return dict(enumerate(value)) if isinstance(value, _BASES) else {}
+    return dict(enumerate(value)) if isinstance(value, _CONTAINERS) else {}
 
 
 def as_base(value: Any) -> Any:
     """Return an instance of a subclass, or an equal stand-in such as a lazy text, as an instance of the plain class."""
     if isinstance(value, dict):
         return value if type(value) is dict else dict(value.items())
-    for base in _BASES:
+    for base in _CONTAINERS:
         if isinstance(value, base):
             return value if type(value) is base else base(value)
     if isinstance(value, UUID):
         return value if type(value) is UUID else UUID(int=value.int)
-    meant = plain(value)
-    return meant if meant is value or isinstance(value, type(meant)) or meant == value else value
+    plain_value = plain(value)
+    return (
+        plain_value if plain_value is value or isinstance(value, type(plain_value)) or plain_value == value else value
+    )
 
 
-def _changes(given: Any, loaded: Any, place: Place) -> Iterator[Change]:
-    if is_record(given):
-        yield from _of_record(given, loaded, place)
+def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
+    if is_record(original):
+        yield from _compare_records(original, loaded, place)
         return
-    if type(given) is not type(loaded):
-        needs_own_class = isinstance(given, tuple) and place.declares(given)  # a NamedTuple
-        if needs_own_class or type(base := as_base(given)) is not type(loaded):
-            yield _as_other_class(given, loaded, place, is_conversion=_is_asked_for(given, loaded, place))
+    if type(original) is not type(loaded):
+        needs_own_class = isinstance(original, tuple) and place.declares(original)  # a NamedTuple
+        if needs_own_class or type(base := as_base(original)) is not type(loaded):
+            yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
-        yield _as_other_class(given, loaded, place, is_conversion=True)
-        given = base
-    if isinstance(given, _BASES) and len(given) != len(loaded):
+        yield _class_change(original, loaded, place, is_conversion=True)
+        original = base
+    if isinstance(original, _CONTAINERS) and len(original) != len(loaded):
         yield Change(f"{place.path} comes back with another length")
-    elif isinstance(given, dict):
-        yield from _of_dict(given, loaded, place)
-    elif isinstance(given, list | tuple):
-        for number, (item, other) in enumerate(zip(given, loaded, strict=True)):
-            yield from _changes(item, other, place.below(f"[{number}]", number))
-    elif isinstance(given, set | frozenset):
-        for item, other in _paired(given, loaded):
-            yield from _changes(item, other, place.below("[...]"))
-    elif not _is_same(given, loaded):
+    elif isinstance(original, dict):
+        yield from _compare_dicts(original, loaded, place)
+    elif isinstance(original, list | tuple):
+        for number, (item, other) in enumerate(zip(original, loaded, strict=True)):
+            yield from _compare(item, other, place.below(f"[{number}]", number))
+    elif isinstance(original, set | frozenset):
+        for item, other in _pair_items(original, loaded):
+            yield from _compare(item, other, place.below("[...]"))
+    elif not _is_same(original, loaded):
         yield Change(f"{place.path} comes back with another value")
 
 
-def _of_dict(given: dict[Any, Any], loaded: dict[Any, Any], place: Place) -> Iterator[Change]:
-    for number, (key, other) in enumerate(_paired(given, loaded), 1):
+def _compare_dicts(original: dict[Any, Any], loaded: dict[Any, Any], place: Place) -> Iterator[Change]:
+    for number, (key, other) in enumerate(_pair_items(original, loaded), 1):
         step = step_to(number, None)
-        yield from _changes(key, other, place.of_keys()._replace(path=f"the key of {place.path}{step}"))
-        yield from _changes(given[key], loaded[other], place.below(step, key if isinstance(key, str) else None))
+        yield from _compare(key, other, place.of_keys()._replace(path=f"the key of {place.path}{step}"))
+        yield from _compare(original[key], loaded[other], place.below(step, key if isinstance(key, str) else None))
 
 
-def _paired(given: Any, loaded: Any) -> Iterator[tuple[Any, Any]]:
+def _pair_items(original: Any, loaded: Any) -> Iterator[tuple[Any, Any]]:
     """Pair the items of two sets, or the keys of two dicts, of one length. Those without an equal go in order."""
     equals = {item: item for item in loaded}
-    others = (item for item in loaded if item not in given)
-    for item in given:
+    others = (item for item in loaded if item not in original)
+    for item in original:
         yield item, equals[item] if item in equals else next(others)
 
 
-def _of_record(given: Any, loaded: Any, place: Place) -> Iterator[Change]:
-    kind = type(loaded)
-    if type(given) is not kind:
+def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
+    cls = type(loaded)
+    if type(original) is not cls:
         if not is_record(loaded):
             needs_record = any(isinstance(hint, type) and fields_of(hint) is not None for hint in place.hints)
-            yield _as_other_class(given, loaded, place, is_conversion=not needs_record)
+            yield _class_change(original, loaded, place, is_conversion=not needs_record)
             return
-        if place.declares(given) or not isinstance(given, kind):
-            yield _as_other_class(given, loaded, place, is_conversion=_is_asked_for(given, loaded, place))
+        if place.declares(original) or not isinstance(original, cls):
+            yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
-        yield _as_other_class(given, loaded, place, is_conversion=True)
+        yield _class_change(original, loaded, place, is_conversion=True)
     # From here on, the class's own annotations say what its fields are read as.
-    inside = place._replace(hints=[kind], converted=True)
-    members, others = parts_of(given), parts_of(loaded)
-    for name, other in others.items():
-        step = f".{name}" if name in (fields_of(kind) or ()) else "[...]"
-        yield from _changes(members.get(name), other, inside.below(step, name))
-    if type(given) is kind and members.keys() != others.keys():
+    inside = place._replace(hints=[cls], converted=True)
+    original_members, loaded_members = parts_of(original), parts_of(loaded)
+    for name, loaded_member in loaded_members.items():
+        step = f".{name}" if name in (fields_of(cls) or ()) else "[...]"
+        yield from _compare(original_members.get(name), loaded_member, inside.below(step, name))
+    if type(original) is cls and original_members.keys() != loaded_members.keys():
         yield Change(f"{place.path} comes back with other fields")
-    if type(given) is kind and is_model(kind) and given.__pydantic_private__ != loaded.__pydantic_private__:
+    if type(original) is cls and is_model(cls) and original.__pydantic_private__ != loaded.__pydantic_private__:
         yield Change(f"{place.path} comes back with other private attributes")
 
 
-def _is_asked_for(given: Any, loaded: Any, place: Place) -> bool:
+def _is_declared_conversion(original: Any, loaded: Any, place: Place) -> bool:
     """Whether a record has got the class that its annotation names, or a field has, and nothing is lost by that."""
-    if not (place.converted or is_record(given)) or place.is_open() or place.declares(given):
+    if not (place.converted or is_record(original)) or place.is_open() or place.declares(original):
         return False
-    return all(first_change(given, loaded, hint, name_keys=False) is None for hint in place.hints)
+    return all(first_change(original, loaded, hint, name_keys=False) is None for hint in place.hints)
 
 
-def _as_other_class(given: object, loaded: object, place: Place, *, is_conversion: bool) -> Change:
-    return Change(f"the {class_name(given)} at {place.path} comes back as {class_name(loaded)}", is_conversion)
+def _class_change(original: object, loaded: object, place: Place, *, is_conversion: bool) -> Change:
+    return Change(f"the {class_name(original)} at {place.path} comes back as {class_name(loaded)}", is_conversion)
 
 
-def _is_same(given: Any, loaded: Any) -> bool:
+def _is_same(original: Any, loaded: Any) -> bool:
     """Compare two values of one class that have no parts."""
-    if isinstance(given, float | Decimal) and str(given) == str(loaded):
+    if isinstance(original, float | Decimal) and str(original) == str(loaded):
         return True  # also for NaN
-    if isinstance(given, datetime | time) and given.isoformat() == loaded.isoformat():
+    if isinstance(original, datetime | time) and original.isoformat() == loaded.isoformat():
         return True  # in the hour that a zone repeats, a datetime equals none of another zone
-    if hasattr(given, "tolist"):
-        return bool(given.tolist() == loaded.tolist())  # the `==` of an array gives another array
-    kind: Any = type(given)
-    if kind.__eq__ is object.__eq__ and hasattr(given, "__dict__"):  # it only equals itself
-        return bool(vars(given) == vars(loaded))
-    return bool(given == loaded)
+    if hasattr(original, "tolist"):
+        return bool(original.tolist() == loaded.tolist())  # the `==` of an array gives another array
+    cls: Any = type(original)
+    if cls.__eq__ is object.__eq__ and hasattr(original, "__dict__"):  # it only equals itself
+        return bool(vars(original) == vars(loaded))
+    return bool(original == loaded)

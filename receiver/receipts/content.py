@@ -34,17 +34,17 @@ def differs(stored: str | None, given: str | None) -> bool:
 
 
 def _json_of(content: object) -> str:
-    return json.dumps(_plain(content), sort_keys=True, separators=(",", ":"))
+    return json.dumps(_to_json_data(content), sort_keys=True, separators=(",", ":"))
 
 
-def _plain(content: object) -> object:  # noqa: PLR0911 - one for each type
+def _to_json_data(content: object) -> object:  # noqa: PLR0911 - one for each type
     """Return data as JSON has it, since a retry gets its arguments through JSON.
 
     A model is refused: a deploy that adds a field to it would make each repeated message a conflict.
     """
     match content:
         case Enum():
-            return _plain(content.value)
+            return _to_json_data(content.value)
         case None | str() | int() | float():
             return content
         case bytes() | bytearray():
@@ -56,11 +56,11 @@ def _plain(content: object) -> object:  # noqa: PLR0911 - one for each type
         case date() | time():
             return content.isoformat()
         case Mapping():
-            return {str(_plain(name)): _plain(member) for name, member in content.items()}
+            return {str(_to_json_data(name)): _to_json_data(member) for name, member in content.items()}
         case Set():
             return sorted(map(_json_of, content))
         case Sequence():
-            return [_plain(item) for item in content]
+            return [_to_json_data(item) for item in content]
     raise TypeError(
         f"content must be bytes, a str, or plain data such as a list of dicts, but it has a {type(content).__name__}"
     )

@@ -17,7 +17,7 @@ from orbit.sdk.usercode.functions import called, yields
 from receiver.app.once import MARKER_ATTRIBUTE
 from receiver.django.installed import is_django_app_configured
 from receiver.receipts import eager
-from receiver.receipts.call import INSIDE, Call, name_of
+from receiver.receipts.call import CURRENT_TRANSACTION, OnceCall, name_of
 from receiver.receipts.content import digest_of
 from receiver.receipts.functions import identity_of
 from receiver.receipts.notes import Note
@@ -25,7 +25,7 @@ from receiver.receipts.runs import Run, current_run, logged_error
 from receiver.receipts.values import key_text
 
 if TYPE_CHECKING:
-    from receiver.receipts.sources import Source
+    from receiver.receipts.sources import SessionSource
     from receiver.receipts.transaction import Transaction
 
 # It must see what a session writes before the first step. A sender with Django loads no SQLAlchemy.
@@ -76,7 +76,7 @@ def once(
         return partial(once, key=key, content=content, session=session)
     if not callable(function):
         raise TypeError("once takes a function, as in once(save, key=number)(rows)")
-    source = None if session is None else _source(session, function)
+    source = None if session is None else _create_session_source(session, function)
     is_async = source is not None and source.is_async
     if (inspect.iscoroutinefunction(called(function)) and not is_async) or yields(function):
         raise TypeError(
@@ -89,16 +89,16 @@ def once(
 
     def call(*args: Any, **kwargs: Any) -> Any:
         if source is None:
-            return _call(_atomic_class()(), function, args, kwargs, key=step_key, digest=digest)
+            return _dispatch_call(_atomic_class()(), function, args, kwargs, key=step_key, digest=digest)
         from receiver.receipts.sessions import SessionTransaction
 
-        passed, args, kwargs = source.take_passed(args, kwargs)
-        return _call(SessionTransaction(source, passed), function, args, kwargs, key=step_key, digest=digest)
+        passed, args, kwargs = source.extract_passed_session(args, kwargs)
+        return _dispatch_call(SessionTransaction(source, passed), function, args, kwargs, key=step_key, digest=digest)
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         from sqlalchemy.util import greenlet_spawn
 
-        return await greenlet_spawn(_while_handling, sys.exception(), partial(call, *args, **kwargs))
+        return await greenlet_spawn(_call_while_handling, sys.exception(), partial(call, *args, **kwargs))
 
     wrapper = call_async if is_async else call
     update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
@@ -113,7 +113,7 @@ def once(
     return wrapper
 
 
-def _while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any:
+def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any:
     """A new greenlet does not know which exception its caller is handling."""
     if error is None:
         return call()
@@ -125,7 +125,7 @@ def _while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any
         return call()
 
 
-def _call(
+def _dispatch_call(
     transaction: Transaction,
     function: Callable[..., Any],
     args: tuple[Any, ...],
@@ -134,21 +134,23 @@ def _call(
     key: str,
     digest: str | None,
 ) -> Any:
-    run, outer = current_run(), INSIDE.get()
+    run, outer = current_run(), CURRENT_TRANSACTION.get()
     if run is None:
         _warn_under_celery_worker(function)
         if eager.is_outermost_call():
-            return eager.checked(partial(transaction.call_plainly, function, args, kwargs), function)
+            return eager.call_and_check_value(
+                partial(transaction.call_without_receipt, function, args, kwargs), function
+            )
     elif outer is None:
         _refuse_iterators(function, (*args, *kwargs.values()))
         note = Note(content=digest) if key or run.is_wholly_in_once else _note_without_key(run, function, digest)
-        return Call(run, transaction, function, key, note).value_for(args, kwargs)
+        return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
         raise logged_error(
             f"once: {name_of(function)} was called inside another once, with a key or in another thread, asyncio task"
             " or engine, so it cannot commit by itself; remove the outer once, and give each step a key"
         )
-    return transaction.call_plainly(function, args, kwargs)  # the receipt of an outer call also covers this one
+    return transaction.call_without_receipt(function, args, kwargs)  # the receipt of an outer call also covers this one
 
 
 def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None) -> Note:
@@ -158,10 +160,10 @@ def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None
     return Note(identity, follows_failure, digest)
 
 
-def _source(session: object, function: Callable[..., Any]) -> Source:
-    from receiver.receipts.sources import Source
+def _create_session_source(session: object, function: Callable[..., Any]) -> SessionSource:
+    from receiver.receipts.sources import SessionSource
 
-    return Source(session, function)
+    return SessionSource(session, function)
 
 
 @cache
@@ -189,11 +191,11 @@ def _warn_under_celery_worker(function: Callable[..., Any]) -> None:
     if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
         return
     if not task.request.is_eager and not getattr(task, "exactly_once", False):
-        _warn_once(name_of(function))
+        _warn_of_plain_transaction(name_of(function))
 
 
 @cache
-def _warn_once(name: str) -> None:
+def _warn_of_plain_transaction(name: str) -> None:
     _standard_log.warning(
         "once is only a plain transaction under `celery worker`, so %s can write its rows twice; use `receiver work`",
         name,

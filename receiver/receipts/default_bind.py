@@ -7,7 +7,7 @@ from typing import Any, Final
 from sqlalchemy import Connection, Engine, table
 from sqlalchemy.exc import UnboundExecutionError
 
-_A_WRITE: Final = table("receiver_receipts").insert()
+_SAMPLE_WRITE: Final = table("receiver_receipts").insert()
 """A session that sends reads to a replica chooses its primary for this."""
 
 
@@ -18,7 +18,7 @@ class AmbiguousBind(TypeError):
 def bind_of(session: Any) -> Engine | Connection:
     """Return the session's default engine, or else its only one. Raises AmbiguousBind."""
     try:
-        bind: Engine | Connection = session.get_bind(mapper=None, clause=_A_WRITE)
+        bind: Engine | Connection = session.get_bind(mapper=None, clause=_SAMPLE_WRITE)
     except UnboundExecutionError:
         binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
         if len(set(binds.values())) != 1:

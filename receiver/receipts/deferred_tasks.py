@@ -15,39 +15,39 @@ Writer: TypeAlias = Callable[[Any], object]
 """Writes a task with a Connection of SQLAlchemy."""
 
 
-class _Held:
+class _DeferredTasks:
     def __init__(self) -> None:
         self.writers: list[Writer] = []
         self.lock = threading.Lock()
         self.is_open = True
 
 
-_HELD: Final[ContextVar[_Held | None]] = ContextVar("receiver_held_by_once", default=None)
+_DEFERRED: Final[ContextVar[_DeferredTasks | None]] = ContextVar("receiver_held_by_once", default=None)
 
 
 @contextmanager
 def deferring_tasks() -> Iterator[list[Writer]]:
     """Yield the list of the tasks that this block sends."""
-    held = _Held()
-    token = _HELD.set(held)
+    deferred = _DeferredTasks()
+    token = _DEFERRED.set(deferred)
     try:
-        yield held.writers
+        yield deferred.writers
     finally:
-        _HELD.reset(token)
-        with held.lock:  # a thread or an asyncio task that the block has started can outlive it
-            held.is_open = False
+        _DEFERRED.reset(token)
+        with deferred.lock:  # a thread or an asyncio task that the block has started can outlive it
+            deferred.is_open = False
 
 
 def is_deferring_tasks() -> bool:
     """Whether the caller is inside of `deferring_tasks`."""
-    return (held := _HELD.get()) is not None and held.is_open
+    return (deferred := _DEFERRED.get()) is not None and deferred.is_open
 
 
 def defer_task(writer: Writer) -> bool:
     """Keep a task for the COMMIT. Return False if the caller is not inside of `deferring_tasks`, and must write it itself."""
-    if (held := _HELD.get()) is None:
+    if (deferred := _DEFERRED.get()) is None:
         return False
-    with held.lock:
-        if held.is_open:
-            held.writers.append(writer)
-        return held.is_open
+    with deferred.lock:
+        if deferred.is_open:
+            deferred.writers.append(writer)
+        return deferred.is_open

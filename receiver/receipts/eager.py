@@ -13,23 +13,23 @@ from orbit.sdk.usercode.definitions import warn
 from receiver.receipts.call import name_of
 from receiver.receipts.values import difference_in_worker
 
-_CALLER: Final[ContextVar[object]] = ContextVar("receiver_eager_once", default=None)
+_OUTER_REQUEST: Final[ContextVar[object]] = ContextVar("receiver_eager_once", default=None)
 """The request of the eager task in which a call of `once` is running."""
 
 
 def is_outermost_call() -> bool:
     """Whether the caller is an eager task, and a worker would give this call a receipt."""
     request = _eager_request()
-    return request is not None and request is not _CALLER.get()
+    return request is not None and request is not _OUTER_REQUEST.get()
 
 
-def checked(call: Callable[[], Any], function: Callable[..., Any]) -> Any:
+def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) -> Any:
     """Return the value of a call of the function, and warn if a worker would change or refuse it."""
-    token = _CALLER.set(_eager_request())
+    token = _OUTER_REQUEST.set(_eager_request())
     try:
         value = call()
     finally:
-        _CALLER.reset(token)
+        _OUTER_REQUEST.reset(token)
     difference = None
     with suppress(Exception):  # the call has committed, and the value's own code can raise anything
         difference = difference_in_worker(value, function)

@@ -13,22 +13,22 @@ from typing import TYPE_CHECKING, Any, Final
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 
-from receiver.receipts.commits import note_commit
-from receiver.receipts.pending_work import WRITERS
+from receiver.receipts.commits import warn_about_commit
+from receiver.receipts.pending_work import WRITING_TRANSACTIONS
 from receiver.receipts.runs import logged_error
 from receiver.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
-IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
+ADVICE_IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
 
 _DEADLOCK: Final = 1213
 _NO_SUCH_SAVEPOINT: Final = 1305
-_INSTEAD: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
+_REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
     "ROLLBACK": ROLLBACK_TO_SAVEPOINT
 }
-_GUARDS: Final[dict[Connection | None, Guard]] = {}
+_GUARDS: Final[dict[Connection | None, CommitGuard]] = {}
 
 
 def errno_of(error: BaseException | None) -> int | None:
@@ -39,7 +39,7 @@ def errno_of(error: BaseException | None) -> int | None:
     return arguments[0] if arguments and isinstance(arguments[0], int) else 0
 
 
-class Guard:
+class CommitGuard:
     """With `had_autocommit`, the application expects that a rollback undoes nothing."""
 
     def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
@@ -54,10 +54,14 @@ class Guard:
         return self.fatal_error is not None or not self._pooled.is_valid
 
     @contextmanager
-    def guarding(self) -> Iterator[None]:
+    def installed(self) -> Iterator[None]:
         """Both objects that this changes only last until the connection returns to its pool."""
         connection = self.connection
-        methods = {"commit": self._commit, "rollback": self._undo, "close": self._undo}
+        methods = {
+            "commit": self._commit,
+            "rollback": self._roll_back_to_savepoint,
+            "close": self._roll_back_to_savepoint,
+        }
         event.listen(connection, "before_cursor_execute", self._check_statement, retval=True)
         event.listen(connection, "set_connection_execution_options", self._check_options)
         try:
@@ -76,24 +80,24 @@ class Guard:
                 vars(connection).pop(name, None)
             del _GUARDS[connection]
 
-    def keep(self) -> None:
+    def set_savepoint(self) -> None:
         """Protect what has been written so far from the application's rollbacks."""
         self.connection.exec_driver_sql(SAVEPOINT)
         if (root := self.connection.get_transaction()) is not None:
-            WRITERS.discard(root)
+            WRITING_TRANSACTIONS.discard(root)
 
     def require_intact(self) -> None:
         """SQLAlchemy would go on in a new transaction or on a new connection, which has no receipt."""
         if self.is_broken:
             raise logged_error(
-                f"once: the function has lost its transaction, so none of its rows are written; {IF_BROKEN}"
+                f"once: the function has lost its transaction, so none of its rows are written; {ADVICE_IF_BROKEN}"
             ) from self.fatal_error
 
     def _commit(self) -> None:
-        note_commit()
-        self.keep()
+        warn_about_commit()
+        self.set_savepoint()
 
-    def _undo(self) -> None:
+    def _roll_back_to_savepoint(self) -> None:
         if self.is_broken or self._had_autocommit:
             return
         try:
@@ -110,8 +114,8 @@ class Guard:
             return sql, values
         self.require_intact()
         if (statement := sql.strip("; \n").upper()) == "COMMIT":
-            note_commit()
-        return _INSTEAD.get(statement, sql), values
+            warn_about_commit()
+        return _REPLACEMENTS.get(statement, sql), values
 
     def _check_options(self, _connection: object, options: dict[str, Any]) -> None:
         if "isolation_level" in options:

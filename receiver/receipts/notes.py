@@ -17,7 +17,7 @@ from receiver.handler.encryption_scope import has_decrypted
 from receiver.receipts.functions import still_exists
 from receiver.records.receipts import note_step_of
 
-OWN_KEY: Final = "function "
+SEPARATE_KEY_PREFIX: Final = "function "
 """Begins the key that a call without one gets if another function has its receipt. No user's key begins like this."""
 
 
@@ -45,12 +45,12 @@ class Note(NamedTuple):
         """Whether both notes name a function, and not the same."""
         return None not in {self.function, stored.function} and self.function != stored.function
 
-    def own_key_beside(self, stored: Note, *, is_retry: bool) -> str | None:
+    def separate_key(self, stored: Note, *, is_retry: bool) -> str | None:
         """Return a key for this call if the stored note is that of other work, or None if they share the receipt."""
         if not self.is_of_other_function(stored):
             return None
         if self.follows_failure or stored.follows_failure or (is_retry and still_exists(str(stored.function))):
-            return f"{OWN_KEY}{self.function}"
+            return f"{SEPARATE_KEY_PREFIX}{self.function}"
         return None
 
 
@@ -59,6 +59,6 @@ NO_NOTE: Final = Note()
 
 def describe_key(key: str) -> str:
     """Return what an error says about the text of a key. That of an encrypted task is a secret."""
-    if not key or key.startswith(OWN_KEY):
+    if not key or key.startswith(SEPARATE_KEY_PREFIX):
         return "no key"
     return "a key" if has_decrypted() else f"the key {key:.200}"

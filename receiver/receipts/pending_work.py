@@ -19,9 +19,9 @@ _WRITE: Final = re.compile(
     r"(?>\s+|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
 )
 
-WRITERS: Final[WeakSet[Any]] = WeakSet()
+WRITING_TRANSACTIONS: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have written or locked rows."""
-OF_SESSIONS: Final[WeakSet[Connection]] = WeakSet()
+SESSION_CONNECTIONS: Final[WeakSet[Connection]] = WeakSet()
 """The connections that sessions have taken from their engines, unlike those of `engine.begin()`."""
 _STREAMS: Final[WeakKeyDictionary[Any, Any]] = WeakKeyDictionary()
 """The latest unbuffered cursor of a transaction. Any other statement would discard the rest of its rows."""
@@ -39,7 +39,7 @@ def has_work(session: Session, engine: Engine) -> bool:
     if (root := connection.get_transaction()) is None:
         return False
     is_streaming = getattr(_STREAMS.get(root), "connection", None) is not None  # a closed cursor has none
-    return is_streaming or (root in WRITERS and not has_autocommit(connection))
+    return is_streaming or (root in WRITING_TRANSACTIONS and not has_autocommit(connection))
 
 
 def is_write(statement: str, context: Any) -> bool:
@@ -51,17 +51,17 @@ def is_write(statement: str, context: Any) -> bool:
 
 
 @event.listens_for(Session, "after_begin")
-def _note_connection(session: Session, _transaction: object, connection: Connection) -> None:
+def _track_connection(session: Session, _transaction: object, connection: Connection) -> None:
     if session.bind is not connection:
-        OF_SESSIONS.add(connection)
+        SESSION_CONNECTIONS.add(connection)
 
 
 @event.listens_for(Engine, "do_execute")
 @event.listens_for(Engine, "do_executemany")
-def _note(cursor: Any, statement: str, _values: object, context: Any) -> None:
+def _track_statement(cursor: Any, statement: str, _values: object, context: Any) -> None:
     if context is None or (root := context.root_connection.get_transaction()) is None:
         return
     if is_write(statement, context) or " FOR UPDATE" in statement:
-        WRITERS.add(root)
+        WRITING_TRANSACTIONS.add(root)
     elif context.execution_options.get("stream_results"):
         _STREAMS[root] = cursor

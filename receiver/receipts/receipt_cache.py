@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _CACHE_KIB: Final = 16 * 1024
 
 
-class Finished:
+class ReceiptCache:
     """Safe in any thread. It costs nothing until the first duplicate."""
 
     def __init__(self) -> None:
@@ -29,7 +29,7 @@ class Finished:
     def load(self, pages: Iterable[list[tuple[str, str]]]) -> None:
         """Copy these steps with their values. They are not even read if another call has done so, or is doing so."""
         with self._lock:
-            database = self._opened()
+            database = self._open_database()
             if not self._needs_copy:
                 return
             self._needs_copy = False
@@ -49,12 +49,12 @@ class Finished:
             row = self._database.execute("SELECT value FROM copied WHERE step = ?", (step,)).fetchone()
         return row[0] if row else None
 
-    def use(self, step: str) -> bool:
+    def mark_used(self, step: str) -> bool:
         """Note that the run skips a step, and return whether that is the first time."""
         with self._lock:
-            return self._opened().execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1
+            return self._open_database().execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1
 
-    def _opened(self) -> sqlite3.Connection:
+    def _open_database(self) -> sqlite3.Connection:
         """Call this with the lock."""
         import sqlite3  # most workers never skip a step
 

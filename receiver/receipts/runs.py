@@ -22,7 +22,7 @@ from receiver.app.exactly_once import CELERY
 from receiver.config.names import DSN_VARIABLE
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
-from receiver.receipts.receipt_cache import Finished
+from receiver.receipts.receipt_cache import ReceiptCache
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -34,7 +34,7 @@ IN_HOOK_MESSAGE: Final = (
     " put @once directly on the errback's function"
 )
 AFTER_END_MESSAGE: Final = "{} was called after its task had ended; let the task wait for its threads and asyncio tasks"
-_IN_THREAD: Final = (
+_IN_THREAD_MESSAGE: Final = (
     "{} was called in a thread that does not know its task; start the thread's work with"
     " contextvars.copy_context().run, and wait for it in the task"
 )
@@ -56,7 +56,7 @@ class Run:
         self.is_idempotent = attempt.is_idempotent or attempt.handler.is_idempotent
         self.task_key = self.context.key
         self.celery_id: str | None = None
-        self.finished = Finished()
+        self.receipt_cache = ReceiptCache()
         self.is_retry = self.context.retry_of is not None
         """Whether the task or an operator has asked for this run, which a crash or a deploy has not."""
         self.is_wholly_in_once = False
@@ -115,8 +115,10 @@ class Run:
         """Record and raise the stop, if the attempt may begin no further call."""
         self.attempt.can_stop_anywhere |= is_step and self.is_idempotent
         self.check_before_commit()
-        should_give_way = is_step and self.is_idempotent and self.attempt.is_draining() and self._can_resume_elsewhere()
-        if should_give_way or self.attempt.stop is GaveWay:
+        should_hand_over = (
+            is_step and self.is_idempotent and self.attempt.is_draining() and self._can_resume_elsewhere()
+        )
+        if should_hand_over or self.attempt.stop is GaveWay:
             raise self.attempt.record_stop(GaveWay)
 
     def check_before_commit(self) -> None:
@@ -149,7 +151,7 @@ def current_run(used_by: str = "once") -> Run | None:
     if (attempt := ATTEMPT.get()) is None:
         is_result_function = ORIGIN.get() is not None  # the inbox applies that once
         if RUNNING and not is_result_function and threading.current_thread() is not threading.main_thread():
-            raise logged_error(_IN_THREAD.format(used_by))
+            raise logged_error(_IN_THREAD_MESSAGE.format(used_by))
         return None
     if attempt not in RUNNING:
         raise logged_error(AFTER_END_MESSAGE.format(used_by))

@@ -30,7 +30,7 @@ from receiver.records.outbox.sqlalchemy_insert import to_named_style
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
-    from receiver.receipts.sources import Source
+    from receiver.receipts.sources import SessionSource
     from receiver.receipts.transaction import Transaction
 
 _ADVICE: Final = {
@@ -45,26 +45,26 @@ class SessionTransaction:
     """A `Transaction`. `passed` is the session that the function's caller has given it, or None."""
 
     wants_rollback = False
-    if_open = (
+    advice_if_open = (
         "commit or roll back the session first, read a streamed result to its end, and do not pass a session yourself"
     )
-    if_broken = guarded.IF_BROKEN
+    advice_if_broken = guarded.ADVICE_IF_BROKEN
 
-    def __init__(self, source: Source, passed: Any = None) -> None:
+    def __init__(self, source: SessionSource, passed: Any = None) -> None:
         self.sleep_on_loop: Callable[[float], None] | None = _sleep if source.is_async else None
-        self._source, self._passed = source, passed
+        self._source, self._passed_session = source, passed
         self._owns_session = passed is None and not source.is_scoped
-        self._argument = passed
+        self._session_argument = passed
         self._connection: Connection | None = None
         self._binding: Binding | None = None
         self._had_autocommit = False
-        self._tasks: list[deferred_tasks.Writer] = []
-        self._stale: WeakSet[Any] = WeakSet()
+        self._task_writers: list[deferred_tasks.Writer] = []
+        self._stale_instances: WeakSet[Any] = WeakSet()
 
     @property
     def is_open(self) -> bool:
         """A scoped session that has only read does not count, because `begin` can end its transaction."""
-        if self._passed is not None:
+        if self._passed_session is not None:
             return True
         return self._source.is_scoped and pending_work.has_work(self._session, self._bind.engine)
 
@@ -92,16 +92,16 @@ class SessionTransaction:
         """Whether the outer call has the same engine, thread and asyncio task."""
         return isinstance(outer, SessionTransaction) and self._outer_binding() is not None
 
-    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a function without a receipt."""
         try:
             if (outer := self._outer_binding()) is not None:
                 outer.cover(self._session, self._source.factory)
                 with self._in_session(is_nested=True):
-                    return self._source.call(function, self._argument, args, kwargs)
+                    return self._source.call(function, self._session_argument, args, kwargs)
             if not self._has_mysql_engine or self.is_open:
                 with self._in_session(is_nested=False):
-                    return self._source.call(function, self._argument, args, kwargs)
+                    return self._source.call(function, self._session_argument, args, kwargs)
             self.begin()
             value = self.call(function, args, kwargs)
             self.prepare_commit()
@@ -129,26 +129,26 @@ class SessionTransaction:
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
         """Execute one of our statements, and return how many rows it has found."""
-        return self._executed(sql, values).rowcount
+        return self._execute(sql, values).rowcount
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
         """Return the rows of one of our queries."""
-        return [tuple(row) for row in self._executed(sql, values)]
+        return [tuple(row) for row in self._execute(sql, values)]
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a function whose session uses the open transaction, and flush what it leaves."""
         assert self._connection is not None
-        guard = guarded.Guard(self._connection, had_autocommit=self._had_autocommit)
-        self._binding = Binding(guard, self._stale)
+        guard = guarded.CommitGuard(self._connection, had_autocommit=self._had_autocommit)
+        self._binding = Binding(guard, self._stale_instances)
         self._binding.cover(self._session, self._source.factory)
-        with deferred_tasks.deferring_tasks() as self._tasks, guard.guarding(), self._binding.applied():
-            return self._source.call(function, self._argument, args, kwargs)
+        with deferred_tasks.deferring_tasks() as self._task_writers, guard.installed(), self._binding.activate():
+            return self._source.call(function, self._session_argument, args, kwargs)
 
     def prepare_commit(self) -> None:
         """Write the tasks that the function has sent."""
         assert self._binding is not None
         self._binding.guard.require_intact()
-        for write in self._tasks:
+        for write in self._task_writers:
             write(self._connection)
 
     def commit(self) -> None:
@@ -173,13 +173,13 @@ class SessionTransaction:
                 self._release(connection, is_unfinished=binding is not None, discard=reconnect)
         finally:
             if binding is not None:
-                binding.forget_writes()
-            if self._owns_session and self._argument is not None:
+                binding.reset_after_rollback()
+            if self._owns_session and self._session_argument is not None:
                 self._session.close()
-            self._argument = self._passed
+            self._session_argument = self._passed_session
 
     @contextmanager
-    def beside(self) -> Iterator[Transaction]:
+    def separate_connection(self) -> Iterator[Transaction]:
         """Our own connection is back in the pool by now, so a pool of one is enough."""
         other = SessionTransaction(self._source)
         try:
@@ -190,9 +190,9 @@ class SessionTransaction:
 
     @property
     def _session(self) -> Session:
-        if self._argument is None or self._source.is_scoped:  # `remove()` replaces a scoped session
-            self._argument = self._source.factory()
-        session: Session = self._argument.sync_session if self._source.is_async else self._argument
+        if self._session_argument is None or self._source.is_scoped:  # `remove()` replaces a scoped session
+            self._session_argument = self._source.factory()
+        session: Session = self._session_argument.sync_session if self._source.is_async else self._session_argument
         return session
 
     @cached_property
@@ -217,8 +217,8 @@ class SessionTransaction:
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
         # Whoever has begun a transaction with work in it also ends it.
-        is_callers = session.in_transaction() and (is_nested or (self._has_mysql_engine and self.is_open))
-        savepoint = session.begin_nested() if is_callers else None
+        caller_owns_transaction = session.in_transaction() and (is_nested or (self._has_mysql_engine and self.is_open))
+        savepoint = session.begin_nested() if caller_owns_transaction else None
 
         def innermost() -> Any:
             return savepoint if savepoint and session.get_nested_transaction() is savepoint else self._session
@@ -253,7 +253,7 @@ class SessionTransaction:
                 connection.invalidate()
                 connection.close()
 
-    def _executed(self, sql: str, values: Mapping[str, Any]) -> CursorResult[Any]:
+    def _execute(self, sql: str, values: Mapping[str, Any]) -> CursorResult[Any]:
         assert self._connection is not None
         try:
             return self._connection.execute(_statement(sql, self._bind.engine.url.database), values)
@@ -270,13 +270,13 @@ def _statement(sql: str, database: str | None) -> TextClause:
 
 
 @lru_cache(256)
-def _warn_if_other_database(of_session: str | None, of_receiver: str | None) -> None:
+def _warn_if_other_database(session_database: str | None, receiver_database: str | None) -> None:
     """This is no error, because the receipts still commit with their rows, and a proxy can rename a database."""
-    if of_session and of_receiver and of_session.lower() != of_receiver.lower():
+    if session_database and receiver_database and session_database.lower() != receiver_database.lower():
         _standard_log.warning(
             "once writes its receipts into the database %r, but retention only removes those in the receiver's, %r",
-            of_session,
-            of_receiver,
+            session_database,
+            receiver_database,
         )
 
 

@@ -14,10 +14,10 @@ from orbit.sdk.usercode.functions import called
 from receiver.receipts import commits
 from receiver.receipts.call import name_of
 
-_NAME: Final = "session"
+_PARAMETER_NAME: Final = "session"
 
 
-class Source:
+class SessionSource:
     """Raises TypeError if the factory does not suit the function."""
 
     def __init__(self, factory: object, function: Callable[..., Any]) -> None:
@@ -37,15 +37,17 @@ class Source:
         if not self.is_scoped:
             self._find_parameter(function)
 
-    def take_passed(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    def extract_passed_session(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
         """Return the session that the caller has passed, or None, and the other arguments."""
         if self.is_scoped:
             return None, args, kwargs
-        at = self._position
-        if at is not None and at < len(args) and isinstance(args[at], Session | AsyncSession):
-            return args[at], args[:at] + args[at + 1 :], kwargs
+        position = self._position
+        if position is not None and position < len(args) and isinstance(args[position], Session | AsyncSession):
+            return args[position], args[:position] + args[position + 1 :], kwargs
         others = dict(kwargs)
-        passed = others.pop(_NAME, None)
+        passed = others.pop(_PARAMETER_NAME, None)
         return passed() if isinstance(passed, scoped_session) else passed, args, others
 
     def call(self, function: Callable[..., Any], session: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -53,16 +55,16 @@ class Source:
         if self._position is not None and self._position <= len(args):
             args = (*args[: self._position], session, *args[self._position :])
         elif not self.is_scoped:
-            kwargs = kwargs | {_NAME: session}
-        with commits.running(function):
+            kwargs = kwargs | {_PARAMETER_NAME: session}
+        with commits.attribute_commits_to(function):
             value = function(*args, **kwargs)
             return await_only(value) if self.is_async else value
 
     def _find_parameter(self, function: Callable[..., Any]) -> None:
         signature = inspect.signature(function)
         parameters = dict(signature.parameters)
-        if _NAME not in parameters:
+        if _PARAMETER_NAME not in parameters:
             raise TypeError(f"once: {name_of(function)} needs a parameter named session, by which it gets its session")
-        if parameters.pop(_NAME).kind < inspect.Parameter.VAR_POSITIONAL:
-            self._position = list(signature.parameters).index(_NAME)
+        if parameters.pop(_PARAMETER_NAME).kind < inspect.Parameter.VAR_POSITIONAL:
+            self._position = list(signature.parameters).index(_PARAMETER_NAME)
         self.signature = signature.replace(parameters=list(parameters.values()))

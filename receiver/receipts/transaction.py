@@ -14,8 +14,8 @@ class Transaction(Protocol):
 
     wants_rollback: bool
     """Whether the function has asked to roll back the whole transaction."""
-    if_open: str
-    if_broken: str
+    advice_if_open: str
+    advice_if_broken: str
     """The advice for `is_open` and for `is_broken`."""
     sleep_on_loop: Callable[[float], None] | None
     """How to wait if the caller is on an event loop, whose thread must not block."""
@@ -39,9 +39,9 @@ class Transaction(Protocol):
         """Whether an error says that the server takes no writes now."""
 
     def is_part_of(self, outer: Transaction) -> bool:
-        """Whether `call_plainly` would write in the transaction of this outer call."""
+        """Whether `call_without_receipt` would write in the transaction of this outer call."""
 
-    def call_plainly(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a function in an ordinary transaction, or in a savepoint."""
 
     def begin(self) -> None:
@@ -68,5 +68,5 @@ class Transaction(Protocol):
     def roll_back(self, *, reconnect: bool = False) -> None:
         """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
 
-    def beside(self) -> AbstractContextManager[Transaction]:
+    def separate_connection(self) -> AbstractContextManager[Transaction]:
         """Return a connection that is closed afterwards, so that its settings can be changed."""

@@ -12,31 +12,35 @@ from orbit.protocol.json.hints import is_model
 from receiver.receipts.comparison import parts_of
 
 Tree: TypeAlias = dict[str, Any]
-"""The names of a model's unset fields under `_OWN`, and the tree of each part that has any under that part's step."""
-_OWN: Final = ""
+"""The names of a model's unset fields under `_OWN_FIELDS`, and the tree of each part that has any under that part's step."""
+_OWN_FIELDS: Final = ""
 
 
-def unset_fields(given: Any, loaded: Any) -> Tree:
-    """Return the fields that are set in `loaded`, but not in `given`."""
-    others = _steps(loaded)
-    below = {step: unset_fields(part, others[step]) for step, part in _steps(given).items() if step in others}
-    tree: Tree = {step: branch for step, branch in below.items() if branch}
-    are_models = is_model(type(given)) and is_model(type(loaded))
-    if are_models and (names := loaded.model_fields_set - given.model_fields_set):
-        tree[_OWN] = sorted(names)
+def unset_fields(original: Any, loaded: Any) -> Tree:
+    """Return the fields that are set in `loaded`, but not in `original`."""
+    loaded_parts = _parts_by_path(loaded)
+    subtrees = {
+        path: unset_fields(part, loaded_parts[path])
+        for path, part in _parts_by_path(original).items()
+        if path in loaded_parts
+    }
+    tree: Tree = {path: branch for path, branch in subtrees.items() if branch}
+    are_models = is_model(type(original)) and is_model(type(loaded))
+    if are_models and (names := loaded.model_fields_set - original.model_fields_set):
+        tree[_OWN_FIELDS] = sorted(names)
     return tree
 
 
 def mark_unset(value: Any, tree: Tree) -> None:
     """Mark those fields as unset again."""
     if is_model(type(value)):
-        value.model_fields_set.difference_update(tree.get(_OWN, ()))
-    for step, part in _steps(value).items():
-        if step in tree:
-            mark_unset(part, tree[step])
+        value.model_fields_set.difference_update(tree.get(_OWN_FIELDS, ()))
+    for path, part in _parts_by_path(value).items():
+        if path in tree:
+            mark_unset(part, tree[path])
 
 
-def _steps(value: object) -> dict[str, Any]:
+def _parts_by_path(value: object) -> dict[str, Any]:
     if isinstance(value, set | frozenset):
         return {}  # its order differs between processes
     return {f".{key}": part for key, part in parts_of(value).items()}

@@ -41,13 +41,13 @@ from receiver.receipts.unset import mark_unset, unset_fields
 VALUE_BYTES: Final = 1024 * 1024
 """Of a value's JSON in UTF-8. Its stored form escapes that, and can be several times as long."""
 
-_MASK: Final = "**********"
+_PYDANTIC_MASK: Final = "**********"
 """What Pydantic writes for a secret."""
 _UNREADABLE: Final = "it cannot be read as the function's return annotation says"
 _TOO_LARGE: Final = f"it has more than {VALUE_BYTES} bytes"
 
 _MICROSECOND: Final = timedelta(microseconds=1)
-_COLLECTIONS: Final = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
+_COLLECTIONS: Final = {cls.__name__: cls for cls in (list, tuple, set, frozenset)}
 _CODECS: Final[dict[type, tuple[Callable[[Any], object], Callable[[Any], object]]]] = {
     bytes: (lambda value: b64encode(value).decode(), b64decode),
     Decimal: (str, Decimal),
@@ -57,7 +57,7 @@ _CODECS: Final[dict[type, tuple[Callable[[Any], object], Callable[[Any], object]
     time: (time.isoformat, time.fromisoformat),
     timedelta: (lambda value: value // _MICROSECOND, lambda count: count * _MICROSECOND),
 }
-_DECODERS: Final = {kind.__name__: decode for kind, (_, decode) in _CODECS.items()}
+_DECODERS: Final = {cls.__name__: decode for cls, (_, decode) in _CODECS.items()}
 
 
 class Unreadable(ValueError):
@@ -95,7 +95,7 @@ def key_text(key: object, used_by: str = "once") -> str:
 
 def dump(value: object, function: Callable[..., object], *, is_encrypted: bool) -> Stored:
     """Store a value of this function. Raises ValueError, which says why it is refused, without any content."""
-    stored = _stored(value, _Reader(function))
+    stored = _serialize(value, _Reader(function))
     if is_encrypted and value is not None:
         return stored._replace(text=json.dumps(["encrypted", encrypt(stored.text.encode())]))
     return stored
@@ -119,7 +119,7 @@ def difference_in_worker(value: object, function: Callable[..., object]) -> str 
     """Return the end of a sentence about what a worker would do to this value, or None if it would keep it."""
     reader = _Reader(function)
     try:
-        stored = _stored(value, reader)
+        stored = _serialize(value, reader)
     except ValueError as error:
         return f"refuse its return value, and roll the call back: {error}"
     if stored.loss is not None:
@@ -150,7 +150,7 @@ class _Reader:
     @cached_property
     def classes(self) -> dict[str, type]:
         """The classes in the return annotation, by their names. Raises InvalidConfiguration."""
-        return {kind.__qualname__: kind for kind in classes_in(result_type(self._function))}
+        return {cls.__qualname__: cls for cls in classes_in(result_type(self._function))}
 
     def read(self, form: Any) -> Any:
         """Raises Unreadable."""
@@ -161,13 +161,13 @@ class _Reader:
                 mark_unset(value := self.read(inner), tree)
                 return value
         try:
-            return self._untagged(form)
+            return self._untag(form)
         except Unreadable:
             raise
         except (InvalidConfiguration, ValueError, TypeError, KeyError):
             raise Unreadable(_UNREADABLE) from None  # the cause can show the value
 
-    def _untagged(self, form: Any) -> Any:
+    def _untag(self, form: Any) -> Any:
         if not isinstance(form, list):
             return form
         tag, *members = form
@@ -176,80 +176,80 @@ class _Reader:
         if tag == "json":
             return result_decoder(self._function)(*members)
         if tag == "enum":
-            return self._member(*members)
+            return self._read_enum_member(*members)
         if tag == "record":
-            return self._record(*members)
-        items = [self._untagged(member) for member in members]
+            return self._read_record(*members)
+        items = [self._untag(member) for member in members]
         return dict(zip(items[::2], items[1::2], strict=True)) if tag == "dict" else _COLLECTIONS[tag](items)
 
-    def _record(self, name: str | None, text: str) -> Any:
+    def _read_record(self, name: str | None, text: str) -> Any:
         if name not in self._decoders:
             self._decoders[name] = Decoder(Any, exact=True) if name is None else Decoder(self.classes[name])
         return self._decoders[name].decode(text)
 
-    def _member(self, module: str, class_path: str, name: str) -> Enum:
-        kind: Any = sys.modules.get(module)
+    def _read_enum_member(self, module: str, class_path: str, name: str) -> Enum:
+        cls: Any = sys.modules.get(module)
         for step in class_path.split("."):
-            kind = inspect.getattr_static(kind, step, None)
-        if not issubclass(type(kind), type(Enum)):
-            kind = next((named for named in classes_in(self.hint) if named.__qualname__ == class_path), None)
-        if not issubclass(type(kind), type(Enum)) or name not in kind.__members__:
+            cls = inspect.getattr_static(cls, step, None)
+        if not issubclass(type(cls), type(Enum)):
+            cls = next((candidate for candidate in classes_in(self.hint) if candidate.__qualname__ == class_path), None)
+        if not issubclass(type(cls), type(Enum)) or name not in cls.__members__:
             raise Unreadable(f"the enum {class_path} cannot be found among the imported modules, or lacks the member")
-        member: Enum = kind.__members__[name]
+        member: Enum = cls.__members__[name]
         return member
 
 
-def _stored(value: object, reader: _Reader) -> Stored:
+def _serialize(value: object, reader: _Reader) -> Stored:
     with suppress(TypeError, RecursionError):
-        form = _tagged(value, _refuse)
-        if not _fits(_compact(form, ensure_ascii=False)):
+        form = _tag(value, _refuse)
+        if not _fits_size_limit(_compact_json(form, ensure_ascii=False)):
             raise ValueError(_TOO_LARGE)
-        text = _compact(form)
+        text = _compact_json(form)
         return Stored(text, reader.read(json.loads(text)))
-    return _stored_if_kept(value, reader)
+    return _serialize_complex(value, reader)
 
 
-def _stored_if_kept(value: object, reader: _Reader) -> Stored:
+def _serialize_complex(value: object, reader: _Reader) -> Stored:
     """Store a value that is not plain, or else why it is lost. Raises ValueError."""
-    forms = _other_forms(value, reader)
+    forms = _candidate_forms(value, reader)
     if reader.returns_nothing:
         raise ValueError(_UNREADABLE)
     parts = list(_written_parts(value))
     secret = next((part for part in parts if _is_secret(part)), None)
-    if secret is not None and _MASK in _compact(forms[0]):  # a model's own serializer can write it out
+    if secret is not None and _PYDANTIC_MASK in _compact_json(forms[0]):  # a model's own serializer can write it out
         loss = f"its {class_name(secret)} is a secret, which is not stored"
     else:
         for form in forms:
-            if isinstance(outcome := _tried(value, form, reader), Stored):
+            if isinstance(outcome := _check_round_trip(value, form, reader), Stored):
                 return outcome
             loss = outcome
     if any(is_record(part) and hasattr(part, "_sa_instance_state") for part in parts):
         raise ValueError("it has an instance of a mapped class")
-    return Stored(_compact(["lost", loss]), value, loss)
+    return Stored(_compact_json(["lost", loss]), value, loss)
 
 
-def _other_forms(value: object, reader: _Reader) -> list[object]:
+def _candidate_forms(value: object, reader: _Reader) -> list[object]:
     """Return the forms that a value which is not plain may be stored in. Raises ValueError if there is none."""
     forms: list[object] = []
     problem = _TOO_LARGE
     try:
-        if _fits(text := payload_of(value).decode()):
+        if _fits_size_limit(text := payload_of(value).decode()):
             forms.append(["json", text])
     except Unfit as error:
         problem = f"it is not JSON: {error.part}"
     with suppress(TypeError, ValueError, RecursionError, Unfit, InvalidConfiguration):
-        form = _tagged(value, lambda part: _tagged_other(part, reader))
-        if _fits(_compact(form, ensure_ascii=False)):
+        form = _tag(value, lambda part: _tag_complex(part, reader))
+        if _fits_size_limit(_compact_json(form, ensure_ascii=False)):
             forms.append(form)
     if not forms:
         raise ValueError(problem)
     return forms
 
 
-def _tried(value: object, form: object, reader: _Reader) -> Stored | str:
+def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | str:
     """Return the stored value if this form gives it back, or else what would change."""
     try:
-        loaded = reader.read(json.loads(_compact(form)))
+        loaded = reader.read(json.loads(_compact_json(form)))
         for change in changes(value, loaded, reader.hint):
             if not change.is_conversion:
                 return change.text
@@ -260,37 +260,37 @@ def _tried(value: object, form: object, reader: _Reader) -> Stored | str:
     if tree := unset_fields(value, loaded):
         mark_unset(loaded, tree)
         form = ["unset", tree, form]
-    return Stored(_compact(form), loaded)
+    return Stored(_compact_json(form), loaded)
 
 
-def _tagged(value: Any, other: Callable[[Any], object]) -> object:
-    """`other` tags what is not plain. A subclass of dict, list, str or int, such as Counter, becomes its base."""
-    kind = type(value)
+def _tag(value: Any, tag_other: Callable[[Any], object]) -> object:
+    """`tag_other` tags what is not plain. A subclass of dict, list, str or int, such as Counter, becomes its base."""
+    cls = type(value)
     if value is None or isinstance(value, str | int | float):
         return value
     if isinstance(value, dict):
-        return ["dict", *(_tagged(part, other) for pair in value.items() for part in pair)]
+        return ["dict", *(_tag(part, tag_other) for pair in value.items() for part in pair)]
     if isinstance(value, list):
-        return ["list", *(_tagged(item, other) for item in value)]
-    if kind in _COLLECTIONS.values():
-        return [kind.__name__, *(_tagged(item, other) for item in value)]
-    if kind in _CODECS:
-        return [kind.__name__, _CODECS[kind][0](value)]
-    return other(value)
+        return ["list", *(_tag(item, tag_other) for item in value)]
+    if cls in _COLLECTIONS.values():
+        return [cls.__name__, *(_tag(item, tag_other) for item in value)]
+    if cls in _CODECS:
+        return [cls.__name__, _CODECS[cls][0](value)]
+    return tag_other(value)
 
 
 def _refuse(value: object) -> object:
     raise TypeError(class_name(value))
 
 
-def _tagged_other(value: Any, reader: _Reader) -> object:
+def _tag_complex(value: Any, reader: _Reader) -> object:
     """Tag a member that is not plain by itself, so that it changes no other."""
-    kind = type(value)
+    cls = type(value)
     if isinstance(value, Enum):
-        return ["enum", kind.__module__, kind.__qualname__, value.name]
+        return ["enum", cls.__module__, cls.__qualname__, value.name]
     if not is_record(value) and (base := as_base(value)) is not value:
-        return _tagged(base, lambda part: _tagged_other(part, reader))
-    names = [base.__qualname__ for base in kind.__mro__[:-1] if reader.classes.get(base.__qualname__) is base]
+        return _tag(base, lambda part: _tag_complex(part, reader))
+    names = [base.__qualname__ for base in cls.__mro__[:-1] if reader.classes.get(base.__qualname__) is base]
     return ["record", names[0] if names else None, payload_of(value).decode()]
 
 
@@ -307,9 +307,9 @@ def _is_secret(value: Any) -> bool:
     return hasattr(type(value), "get_secret_value") and value.get_secret_value() not in ("", b"")
 
 
-def _compact(form: object, *, ensure_ascii: bool = True) -> str:
+def _compact_json(form: object, *, ensure_ascii: bool = True) -> str:
     return json.dumps(form, separators=(",", ":"), ensure_ascii=ensure_ascii)
 
 
-def _fits(text: str) -> bool:
+def _fits_size_limit(text: str) -> bool:
     return len(text.encode(errors="surrogatepass")) <= VALUE_BYTES
