@@ -1,4 +1,6 @@
-"""The caller's open transaction, in Django or SQLAlchemy. Neither is imported unless the caller has done so.
+"""Wraps the connection on which `first_time` inserts its key, so that Django's and SQLAlchemy's have one interface.
+
+The connection must be in the caller's open transaction. Neither library is imported unless the caller has done so.
 
 MySQL only rolls back the failed statement after error 1062, so the transaction goes on without a savepoint.
 No error here is a RuntimeError, because a caller catches that for a conflict, and then acknowledges the message.
@@ -25,7 +27,7 @@ _NO_TRANSACTION: Final = "first_time needs an open transaction, so that its key 
 
 
 class Connection(Protocol):
-    """The methods raise the errors of its framework."""
+    """What `first_time` needs of a connection. The methods raise the errors of Django or SQLAlchemy."""
 
     is_sqlite: bool
 
@@ -74,6 +76,7 @@ def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[b
 
 
 def _is_instance(candidate: object, module: str, class_name: str) -> bool:
+    """Like `isinstance`, but without importing the class's module. If that is not imported, there are no instances."""
     return isinstance(candidate, getattr(sys.modules.get(module), class_name, ()))
 
 
@@ -146,12 +149,12 @@ def _is_sqlite(vendor: str) -> bool:
 
 @lru_cache(256)
 def _qualify_tables(sql: str, database: str | None) -> str:
-    """Keys stay in the configured database, even if the caller has changed to a tenant's."""
+    """Add the database to our table names, so that keys stay in it even if the caller has changed to a tenant's."""
     return qualify_tables(sql, database.replace("%", "%%")) if database else sql
 
 
 def _is_duplicate(error: BaseException | None) -> bool:
-    """`error` is the driver's."""
+    """Whether an error of the MySQL or SQLite driver means a duplicate primary key."""
     is_of_sqlite = getattr(error, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_PRIMARYKEY"
     return is_of_sqlite or (error is not None and error.args[:1] == (_DUPLICATE,))
 

@@ -1,4 +1,8 @@
-"""Whether a task's function runs without any worker: in an eager test, or because somebody has called it."""
+"""Detects whether a task's function runs without any worker: in an eager test, or because somebody has called it.
+
+`first_time` asks this when it has neither a `source` nor a task under `receiver work`. Nothing repeats a direct call,
+so it may go on without a receipt. Any other such call is an error.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ _BACKENDS_WITHOUT_OTHER_WORKER: Final = ("receiver.django.backend", "backends.im
 
 
 def is_direct_call(caller: FrameType) -> bool:
-    """Return False in another system's worker, which can run a task twice, and outside of any task."""
+    """Whether `caller` is in a task that was called directly or eagerly.
+
+    It is false in another system's worker, which can run a task twice, and outside of any task.
+    """
     if (state := sys.modules.get("celery._state")) is not None:
         if state.get_current_worker_task() is not None:
             return all(task.request.is_eager or task.request.called_directly for task in _running_celery_tasks(state))
@@ -30,7 +37,10 @@ def _running_celery_tasks(state: Any) -> list[Any]:
 
 
 def _is_task(candidate: Any) -> bool:
-    """`candidate` is what a function's module has under the function's name."""
+    """Whether an object is a task that no other system's worker runs.
+
+    `candidate` is what a function's module has under the function's name. A task decorator puts the task there.
+    """
     if any(isinstance(candidate, _task_class_of(module)) for module in _TASK_CLASSES):
         return True
     if not any(isinstance(candidate, _task_class_of(module)) for module in _DJANGO_TASK_CLASSES):
@@ -39,4 +49,5 @@ def _is_task(candidate: Any) -> bool:
 
 
 def _task_class_of(module: str) -> Any:
+    """Return the module's class `Task`, or `()`, which `isinstance` never matches, if the module is not imported."""
     return getattr(sys.modules.get(module), "Task", ())

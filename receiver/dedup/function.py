@@ -1,4 +1,8 @@
-"""`first_time`, which chooses between a message and a step of a task, and between a plain and an async connection."""
+"""The public function `first_time`, which tells whether a message, or a step of a task, is new or a duplicate.
+
+It only dispatches: to `messages` if it gets a `source`, and otherwise to `steps`. It also tells plain connections from
+async ones.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,10 @@ def first_time(
 
 
 class _MustBeAwaited:
-    """A coroutine is always true, so `if first_time(...)` without `await` would let every copy through."""
+    """The result of `first_time` for an async connection: an awaitable that raises if it is used as a bool.
+
+    A coroutine is always true, so `if first_time(...)` without `await` would let every duplicate through.
+    """
 
     def __init__(self, start: Callable[[], Awaitable[bool]]) -> None:
         self._start = start

@@ -1,4 +1,8 @@
-"""A message of any sender, which is known by its source and its key."""
+"""`first_time` with a `source`: records a message of any sender, such as a webhook or a broker, in `receiver_messages`.
+
+The source and the key identify the message. Its row is inserted in the caller's transaction, so a duplicate key means
+that an earlier delivery has been committed.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Message:
-    """`content` is a digest. Raises TypeError and ValueError."""
+    """A message with its checked source and key. `content` is a digest, or None. Raises TypeError and ValueError."""
 
     def __init__(self, source: object, key: object, content: str | None) -> None:
         if not isinstance(source, str):
@@ -56,6 +60,7 @@ def _key_text(key: object) -> str:
 
 
 def _part_text(part: object, name: str) -> str:
+    """Return the stored form of a source, a key or a part of a key. `name` is what an error calls it."""
     if isinstance(part, Enum):
         part = part.value
     if isinstance(part, bytes):
@@ -71,7 +76,7 @@ def _part_text(part: object, name: str) -> str:
 
 
 def _checked_hex(text: str, name: str, max_characters: int) -> str:
-    """The length is checked here, because MySQL would cut a text outside of its strict mode."""
+    """Return a text's UTF-8 in hexadecimal. Check its length, because MySQL would cut it outside of its strict mode."""
     if len(text) > max_characters:
         raise ValueError(
             f"first_time: {name} has {len(text)} characters, but at most {max_characters} fit; pass its digest"

@@ -1,4 +1,9 @@
-"""`first_time` without a source: a receipt in the running task's history, which a step of `once` would also take."""
+"""`first_time` without a `source`: records a step of the running task, so that a later attempt skips it.
+
+The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`). It is
+inserted in the caller's own transaction. A duplicate key means that an earlier attempt of the task has committed the
+step.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,11 @@ _GIVE_KEYS: Final = "give each transaction its own, as in first_time(key=...)"
 
 
 class Step:
-    """`key` has one member or none, and `content` is a digest. `caller` has called `first_time`."""
+    """One call of `first_time` in a task.
+
+    `key` is a tuple with the step's key, or is empty. `content` is a digest. `caller` is the frame that has made the
+    call.
+    """
 
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
         self._key = values.key_text(key[0], "first_time") if key else ""
@@ -38,7 +47,7 @@ class Step:
             raise TypeError(_NEEDS_SOURCE)  # a caller that has forgotten it may take a RuntimeError for a conflict
 
     def record(self, connection: Connection) -> bool:
-        """Insert the receipt, and return whether it is new. Raises RuntimeError, and the attempt's stop."""
+        """Insert the receipt, and return whether it is new. Raises RuntimeError, and what stops the attempt."""
         if (run := self._run) is None:
             return True
         run.check_can_have_receipt("first_time")

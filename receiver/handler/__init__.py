@@ -1,25 +1,27 @@
-"""The user's handler, and SQLAlchemy for it on the transaction of its event.
+"""Runs the user's handler: the function that writes the user's own rows in the transaction that stores a result event.
 
-call          loads the handler, makes one call in a task of its own, and turns its errors into one failure
-router        a function for each type of task
-function      checks a function
-adapters      the handler that stands for a framework's object
-running       runs it on the event loop or in a thread
-current       the call to which the running code belongs
-origin        what a call is known by in a replay
-threads       the thread of a call
-ending        tells SQLAlchemy and Django how the transaction has ended
-awaits        notices forgotten awaits
-watch         notices writes through other connections
-handed        follows the work that a handler hands to threads and pools
-transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
-dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
-secrecy       whether a call or a task has got decrypted data, and so encrypts what it sends
-mistakes      what is wrong with a handler although its event is stored
-errors        what a failed statement raises
-guard         which statements may be sent
-values        how values are written into a statement
-timestamps    converts the datetimes that go into TIMESTAMP columns
+The handler gets SQLAlchemy's usual objects on that transaction, and can do everything with them but end it.
+
+call               loads the handler, makes one call in an asyncio task, and turns its errors into HandlerFailed
+router             a handler that has a function for each type of task
+function           checks that a function can be a handler, and whether it is async
+adapters           converts a framework's object, such as a Celery app, into a handler
+running            runs the function on the event loop or in a thread
+current            the context variable with the running call, and the hooks for Django
+origin             identifies a call, so that a replay derives the same keys for the tasks that it submits
+threads            the thread of a call
+ending             tells SQLAlchemy and Django whether the transaction has committed
+awaits             detects forgotten awaits
+watch              detects writes through other connections
+background_work    tracks the work that a handler passes to threads and pools
+transaction        what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
+dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
+encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
+mistakes           problems of a handler that are reported although its event is stored
+errors             the exception that a failed statement raises
+guard              which statements may be sent
+values             how values are written into a statement
+timestamps         converts the datetimes that go into TIMESTAMP columns
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,8 @@
-"""Objects of other frameworks that a user can name as the handler, such as a Celery app."""
+"""Converts an object of another framework, such as a Celery app, into a handler for result events.
+
+A user can name such an object in RECEIVER_HANDLER or on the command line. The framework's integration registers an
+adapter here, so that this package need not import the framework.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 ADAPTERS: Final[list[Callable[[object], object | None]]] = []
-"""Each returns the handler that stands for an object, or None. `receiver.app.extension.register` adds them."""
+"""Each adapter returns the handler for an object, or None. `receiver.app.extension.register` adds them."""
 
 
 def as_handler(candidate: Any) -> Any:
-    """Return the handler that stands for a framework's object, and anything else as it is. Raises SettingsError."""
+    """Return the handler for a framework's object, and anything else as it is. Raises SettingsError."""
     for adapt in ADAPTERS:
         if (handler := adapt(candidate)) is not None:
             return handler

@@ -1,8 +1,10 @@
-"""Fail the event of a handler that has forgotten an `await`.
+"""Detects that a handler has forgotten an `await`, and fails its event, so that the write is not lost.
 
-The proof is that Python frees a coroutine which has never run, because one that is still reachable may be awaited
-later. Python frees it at once, unless a reference cycle holds it, as the traceback of a caught error often does.
-`collect_unawaited_coroutines` then runs the garbage collector before the COMMIT.
+The proof is that Python frees a coroutine which has never run. One that is still reachable may be awaited later. Python
+reports such a coroutine through a function of the `warnings` module, which `install_unawaited_hook` replaces.
+
+Python frees the coroutine at once, unless a reference cycle holds it, as the traceback of a caught error often does.
+For that case, `collect_unawaited_coroutines` runs the garbage collector after the handler and before the COMMIT.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
 """Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
 
 _call_by_coroutine_id: Final[dict[int, CallScope]] = {}
-"""While `collect_unawaited_coroutines` runs the collector, this has the call of each suspect coroutine, by its id."""
+"""The handler call of each suspect coroutine, while `collect_unawaited_coroutines` runs the garbage collector."""
 
 
 @cache
@@ -61,7 +63,8 @@ def install_unawaited_hook() -> None:
 def collect_unawaited_coroutines(call: CallScope) -> None:
     """Free the coroutines of a call that only garbage refers to. Call this when its function has returned.
 
-    A collection can take long, so it needs a suspect. After a usual handler, none is even looked for.
+    A collection can take long, so it only runs if there is a suspect: an unstarted coroutine that could use the call's
+    transaction. After a usual handler, nothing else refers to the transaction, and even that search is skipped.
     """
     if (
         call.dbapi.failure is None
@@ -97,10 +100,12 @@ def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
 
 
 def _iter_gc_objects(cls: type, generations: Sequence[int]) -> Iterator[Any]:
-    """Iterate over the collector's objects of one class. Pass the result directly to `list`.
+    """Iterate over the garbage collector's objects of one class. Pass the result directly to `list`.
 
-    No Python code runs meanwhile, and so no other thread. That could be building a tuple, which fails while anything
-    else refers to the tuple.
+    This means `[obj for generation in generations for obj in gc.get_objects(generation) if type(obj) is cls]`. But it
+    is built from iterators that are written in C, so that no Python code runs, and so no other thread, while a list
+    refers to all objects. Another thread could be building a tuple, which fails while anything else refers to the
+    tuple.
     """
     objects: list[Any] = []
     # A loop would be Python code, so lazy iterators do the steps. `extend` returns None, which `filter` drops.

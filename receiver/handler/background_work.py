@@ -1,7 +1,10 @@
-"""Follow the work that a handler hands to a thread or to a pool, which do not pass on its context variables.
+"""Tracks the work that the user's handler passes to a thread or to a thread pool.
 
-Only `BACKGROUND_WORK` is passed on. With the whole context, a thread would also get Django's lent connection and the
-application's own variables, and so behave differently than it does outside of a handler.
+`watch` needs to know to which handler call a statement belongs, to detect a write through another connection. But
+threads and pools do not inherit context variables. So this module patches both, to set `BACKGROUND_WORK`.
+
+Only that one variable is passed on. With the whole context, a thread would also get the Django connection that uses the
+event's transaction, and the application's own variables, and so behave differently than it does outside of a handler.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ runs each job in the caller's context, so those jobs do not see this variable.
 
 
 class BackgroundWork:
-    """Work that `call` has handed over: one job of a pool, or a whole thread. `lines` is the stack at that moment."""
+    """One job of a pool, or a whole thread, that `call` has started. `lines` is the stack at that moment."""
 
     def __init__(self, call: CallScope) -> None:
         self.call = call
@@ -57,7 +60,7 @@ def stack_lines(innermost: FrameType | None) -> list[str]:
 
 @cache
 def install_thread_hooks() -> None:
-    """Patch `ThreadPoolExecutor.submit` and `Thread.start`, once per process, to set `BACKGROUND_WORK` in a handler's work."""
+    """Patch `ThreadPoolExecutor.submit` and `Thread.start`, once per process, to mark a handler's work."""
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
     start = Thread.start
 
@@ -82,6 +85,7 @@ def install_thread_hooks() -> None:
 
 
 def _active_call() -> CallScope | None:
+    """Return the handler call to which the running code belongs, unless that call has ended."""
     call = CURRENT_CALL.get()
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
@@ -89,6 +93,7 @@ def _active_call() -> CallScope | None:
 
 
 def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
+    """Replace the `run` method of this one thread, so that `BACKGROUND_WORK` is set in it."""
     run, members = thread.run, vars(thread)
     instance_override = {"run": run} if "run" in members else {}
 

@@ -1,4 +1,6 @@
-"""Your own writes in the transaction that stores an event: `RECEIVER_HANDLER=package.module:function`.
+"""Loads and calls the user's handler, which writes the user's own rows in the transaction that stores a result event.
+
+The user names it with `RECEIVER_HANDLER=package.module:function`. `receiver.inbox` calls it through `Handler`.
 
     async def on_result(transaction: Transaction, event: Event) -> None:
         await transaction.execute(
@@ -6,9 +8,10 @@
             {"key": event.key, "state": event.state},
         )
 
-The function is called when the event is newer than its task's view, unless that view had a success. It runs after both
-tables were written and before COMMIT. So your rows are committed together with the event, once, or not at all. If the
-function raises an exception, everything is rolled back, and the event is delivered again later.
+The function is called when the event is newer than its task's view, which is the row with the task's latest state,
+unless that view had a success. It runs after the inbox and the view were written, and before COMMIT. So your rows are
+committed together with the event, once, or not at all. If the function raises an exception, everything is rolled back,
+and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
 the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.
@@ -61,12 +64,12 @@ __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handl
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
 _MAX_MOVES: Final = 3
-"""How often a call is repeated at most because a function ran in the wrong place; see `running`.
+"""How often a call is repeated at most because a function must move between a thread and the event loop; see `running`.
 
-A function moves only once, but a handler that builds a new router in each call has new functions every time.
-"""
+A function moves only once, but a handler that builds a new router in each call has new functions every time."""
 
 _LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
+"""An error that was raised in one of these is reported at the definition of the user's function instead."""
 _NEEDS_APP: Final = (
     'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
     " that app, the ORM's writes can be applied twice"
@@ -94,7 +97,7 @@ class Handler:
     """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.Dispatcher`."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
-        """The keys of tasks that the function submits without one are derived from `reader`; see `Origin`."""
+        """`reader` names the consumer. The keys of tasks that are submitted without one depend on it; see `Origin`."""
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
@@ -161,12 +164,12 @@ class Handler:
         await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
-        """Let an App write what follows from the events. Raises StatementFailed. Safe to cancel."""
+        """Let an App write its follow-up rows; see `FollowUpWriter`. Raises StatementFailed. Safe to cancel."""
         if self._write_follow_ups is not None:
             await self._write_follow_ups(transaction, events, replayed=self._is_replay_of(events))
 
     def _is_replay_of(self, _events: Sequence[Event]) -> bool:
-        """Whether the handler has had one of these events before a restore."""
+        """Whether the handler has had one of these events before a restore. The subclass for replays overrides this."""
         return False
 
     async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
@@ -238,6 +241,7 @@ async def _run_in_own_task(
 
 
 def _to_handler_failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:
+    """Describe a failure without any user data: by its class, its line, MySQL's error number and a fixed reason."""
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig

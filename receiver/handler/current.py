@@ -1,4 +1,8 @@
-"""How code that any process runs meets a handler's call, without loading SQLAlchemy."""
+"""The context variable with the running call of the user's handler, and two sets of hooks for `receiver.django`.
+
+They are in a module of their own so that any process can check whether it is inside a handler without importing
+SQLAlchemy, as a process that only submits tasks does.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,10 @@ CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", 
 """The handler call to which the running code belongs. Tasks that the handler starts inherit the value."""
 
 BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
-"""Hooks that are awaited before the user's function. `receiver.django` adds one that lends Django the transaction.
+"""Awaited before the user's function. `receiver.django` adds a hook that makes Django's ORM use the event's
+transaction.
 
-A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome.
-"""
+A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome."""
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()
 """Checks that run before a task's INSERT is built outside a handler. `receiver.django` adds one, which refuses the

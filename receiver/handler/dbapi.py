@@ -1,8 +1,9 @@
-"""The DB-API connection that SQLAlchemy and Django use for one call of a handler.
+"""The DB-API connection that SQLAlchemy and Django use for one call of the user's handler.
 
-It has no socket of its own. PyMySQL's cursor writes the values into a statement, and `send` passes the text through
-the guard to the event's transaction, from the event loop or from any thread. So there is no way around the guard,
-whichever object made the statement.
+It has no socket of its own, but runs statements in the transaction that stores the event. PyMySQL's cursor writes the
+values into a statement, and `send` passes the text to that transaction, from the event loop or from any thread. `send`
+first lets `StatementGuard` refuse a statement that could commit. So there is no way around the guard, whichever object
+made the statement.
 """
 
 from __future__ import annotations
@@ -69,11 +70,13 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 class GuardedConnection(PoolProxiedConnection):
     """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
-    `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
-    `on_late` is called for each statement that comes after `end`. `is_used_by_thread` is true once a plain function has used its
-    SyncTransaction in a thread. If `undoable` is true, a savepoint precedes the first statement, so that the call can
-    be undone and repeated. `is_reporting_outcome` is true once the real transaction has ended and SQLAlchemy and Django are being told
-    so; `commit` is then no longer refused.
+    - `application` describes the MySQL session: its database, its SQL mode and its limits.
+    - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
+    - `on_late` is called for each statement that comes after `end`.
+    - `is_used_by_thread` is true once a plain function has used its SyncTransaction in a thread.
+    - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
+    - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
+      `commit` is then accepted.
     """
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
@@ -193,6 +196,7 @@ class GuardedConnection(PoolProxiedConnection):
             self._pending_statements -= 1
 
     async def _convert_timestamps(self, sql: str) -> str:
+        """Look up the column types, and convert the datetimes that go into TIMESTAMP columns; see `timestamps`."""
         statement, cache = (
             timestamps.MarkedStatement(sql, self.guard.quoted_or_comment),
             _column_type_cache.setdefault(self.transaction, {}),

@@ -1,4 +1,8 @@
-"""Whether the running code acts for an encrypted task, so that the tasks which it sends must be encrypted too."""
+"""Tracks whether the running code acts for an encrypted task, so that the tasks which it sends are encrypted too.
+
+Each run of a task, and each call of a result function, has an `EncryptionScope` in a context variable. Code that
+decrypts data for it calls `note_decrypted`. Code that sends or stores its data asks `has_decrypted`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ ENCRYPTION_SCOPE: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiv
 
 @contextmanager
 def use_encryption_scope(scope: EncryptionScope) -> Iterator[EncryptionScope]:
-    """Run a block as a part of that run or call."""
+    """Make `scope` the current one for a block."""
     token = ENCRYPTION_SCOPE.set(scope)
     try:
         yield scope

@@ -1,4 +1,9 @@
-"""Tell SQLAlchemy and Django how the transaction of some calls has ended, so that they tell their plugins."""
+"""Runs the callbacks that wait for the outcome of the transaction in which handlers have run.
+
+The receiver commits that transaction itself, unseen by SQLAlchemy and Django. These callbacks tell both libraries
+afterwards whether it has committed, so that their listeners, their plugins and Django's `on_commit` callbacks run.
+`Handler.finish` calls this after the COMMIT or the rollback.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +59,7 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
 async def _run_callback(
     call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
 ) -> None:
+    """Run one callback within its time limit, in the call's thread or in a greenlet on the event loop."""
     context = call.context.copy()
     try:
         async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):

@@ -1,4 +1,7 @@
-"""A user's function: whether it can be a handler, and whether it is async."""
+"""Inspects a user's function: whether it can be a handler for result events, and whether it is async.
+
+A handler is checked when it is loaded or registered, so that a wrong one is refused before the first event arrives.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 class UserFunction:
-    """A user's function, `target`. With `batch`, it takes a list of events."""
+    """A user's function (`target`) and how to call it. With `batch`, it takes a list of events instead of one."""
 
     def __init__(self, function: Callable[..., Any], *, batch: bool = False) -> None:
         self.target = function
@@ -49,6 +52,6 @@ class UserFunction:
 
     @property
     def line(self) -> str | None:
-        """Where the function is defined."""
+        """The `file:number` at which the function is defined, if that is known."""
         code = getattr(inspect.unwrap(functions.called(self.target)), "__code__", None)
         return None if code is None else f"{code.co_filename}:{code.co_firstlineno}"

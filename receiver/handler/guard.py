@@ -1,4 +1,7 @@
-"""Decide whether a handler's statement, with its parameters filled in, may be sent. No I/O.
+"""Decides whether a statement of the user's handler may be sent to MySQL. No I/O.
+
+The handler runs inside the transaction that stores its event, and other events share that transaction and connection.
+`dbapi` passes each statement here, with its parameters filled in, before it sends it.
 
 Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can commit (MySQL manual,
 "Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
@@ -35,6 +38,7 @@ _SAVEPOINT: Final = re.compile(
 )
 _WRITES: Final = frozenset({*_DML, "CALL", "LOAD", "TRUNCATE"})
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
+"""Finds the UPDATE or DELETE that follows the common table expressions of a WITH."""
 _INTO_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -60,8 +64,8 @@ class Advice(str):
 class Savepoint:
     """A savepoint that the handler has set.
 
-    `unflushed` is what `Guard.unflushed` returned when the savepoint was set. `has_outside_write` is true once a task or thread
-    that is not inside the savepoint has written, because a rollback would then undo that write too.
+    `unflushed` is what `StatementGuard.unflushed` returned when the savepoint was set. `has_outside_write` is true once
+    a task or thread that is not inside the savepoint has written, because a rollback would then undo that write too.
     """
 
     unflushed: frozenset[int] | None
@@ -111,6 +115,7 @@ class StatementGuard:
         raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
 
     def _track_session_state(self, sql: str, code: str) -> None:
+        """Remember the named locks and @variables that a statement uses, for `reset_statements`."""
         self._has_named_locks |= "GET_LOCK" in code
         if "@" in code:
             quoted = self.quoted_or_comment.pattern
@@ -118,6 +123,7 @@ class StatementGuard:
             self._variables.update(filter(None, re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)))
 
     def _track_savepoint(self, statement: re.Match[str]) -> Savepoint | None:
+        """Track a SAVEPOINT, RELEASE or ROLLBACK TO, and return the savepoint if it is new. Raises NotAllowed."""
         name = statement["name"]
         if statement["new"]:
             self._savepoints[name] = Savepoint(self.unflushed())
@@ -150,6 +156,7 @@ def is_write(sql: str) -> bool:
 
 
 def _is_write_code(code: str) -> bool:
+    """Like `is_write`, for SQL in upper case whose strings and comments have been masked."""
     first = found[1] if (found := _FIRST_WORD.match(code)) else ""
     return first in _WRITES or (first == "WITH" and _WITH_WRITES.search(code) is not None)
 
@@ -172,6 +179,7 @@ def _quoted_or_comment_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str
 
 
 def _mask_quoted_or_comment(match: re.Match[str]) -> str:
+    """Return a placeholder for a string, a quoted name or a comment, so that its text is not taken for SQL."""
     text = match[0]
     if text[0] in "'\"`":
         return text if _PLAIN_NAME.fullmatch(text) else "?"
@@ -184,6 +192,7 @@ def _mask_quoted_or_comment(match: re.Match[str]) -> str:
 
 
 def _sets_user_variables(code: str) -> bool:
+    """Whether a SET assigns nothing but @variables. Parentheses are removed first, because they can contain commas."""
     removed = 1
     while removed:
         code, removed = _PARENTHESES.subn("", code)

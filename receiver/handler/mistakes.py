@@ -1,4 +1,8 @@
-"""What is wrong with a handler although its event is stored: rows that do not commit together with the event."""
+"""Mistakes of the user's handler that are only reported, while its event is still stored.
+
+Most are writes that do not commit together with the event, and so can be doubled or lost. `Mistakes` collects and logs
+them in the process. `receiver.observe.mistakes` takes them from there and stores them, so that an operator sees them.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +64,7 @@ _TEXTS: Final = {
         ),
     ),
 }
+"""The title and the advice for each kind of mistake."""
 
 
 class Mistake(NamedTuple):
@@ -90,7 +95,7 @@ class Mistakes:
         self._has_news: asyncio.Event | None = None
 
     def note(self, mistake: Mistake, event: Event) -> None:
-        """Count a mistake, and log it the first time. Call it on the event loop."""
+        """Count a mistake, and log it the first time. Call this on the event loop."""
         self.count += 1
         self._unreported[mistake] = event.event_id
         if mistake not in self._logged:

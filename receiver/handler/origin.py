@@ -1,4 +1,9 @@
-"""What a call of a result function is known by, also in a replay. `receiver.outbox.keys` derives keys from it."""
+"""Identifies a call of a result function, which is the user's handler for a task's result.
+
+A result function can submit tasks without giving them a key (an idempotency key). After a restore of the database, a
+replay calls the function again for the same event, and must not create those tasks a second time. So
+`receiver.outbox.keys` derives their keys from the call's `Origin`, which is the same in the replay.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +22,22 @@ class NotDerivable(InvalidRequest):
 
 @dataclass(slots=True)
 class Origin:
-    """One call of a result function."""
+    """What the keys of the tasks that one call submits are derived from."""
 
     reader: str = ""
-    """Tells apart those who get the same event, such as two subscriptions."""
+    """Tells apart the consumers that get the same event, such as two subscriptions."""
     event_id: str | None = None
-    """None for a batch function."""
+    """The event that the function has got, or None for a batch function."""
     task_counters: defaultdict[str, count[int]] = field(default_factory=lambda: defaultdict(count))
-    """Counts the call's tasks by their names."""
+    """Numbers the tasks that the call submits, separately for each task name."""
     has_ended: bool = False
-    """Code that the call has started can outlive it. Its tasks then have nothing to do with the event."""
+    """Whether the call is over. Code that it has started can outlive it, but its tasks then do not belong to the event.
+    """
 
 
 ORIGIN: Final[ContextVar[Origin | None]] = ContextVar("receiver_origin", default=None)
-"""Unlike the call itself, this is also set in its `on_commit` callbacks, because a replay runs those again too."""
+"""The origin of the running call. It is also set in its `on_commit` callbacks, because a replay runs those again too.
+"""
 
 REPLAYED_TASK: Final[ContextVar[str | None]] = ContextVar("receiver_replayed_task", default=None)
 """In a call for an acknowledged result that is replayed, and in its callbacks, this is the id of the result's task."""

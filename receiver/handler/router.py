@@ -1,4 +1,8 @@
-"""A function for each type of task and each state."""
+"""`Router`, a handler that passes each result event to the user's function for its type of task and its state.
+
+`App` is a subclass, and overrides the private methods that do nothing here. The functions at the end of this module
+give the receiver access to the private members, which are hidden from users.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,10 @@ STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
 
 
 class FollowUpWriter(Protocol):
-    """The last step of a transaction. Its events are `replayed` if one of them was stored before a restore."""
+    """Writes the rows that follow from results, such as the next steps of flows, at the end of their transaction.
+
+    `replayed` is true if one of the events was already stored before a restore of the database.
+    """
 
     async def __call__(self, transaction: mysql.Transaction, events: Sequence[Event], *, replayed: bool) -> None:
         """Raises the errors of the transaction's statements. Safe to cancel."""
@@ -42,6 +49,7 @@ class Router:
 
     def __init__(self) -> None:
         self._routes: dict[str, dict[str, UserFunction | None]] = {}
+        """The function by type of task and by state. None means that the results are ignored."""
         caller = sys._getframe(1)  # noqa: SLF001 - the documented way
         while caller.f_back is not None and caller.f_locals.get("self") is self:  # the `__init__` of a subclass
             caller = caller.f_back
@@ -89,14 +97,14 @@ class Router:
         self._schedule_follow_ups(call.dbapi.transaction, event)
 
     def _prepare_event(self, event: Event) -> Event:
-        """Return an event as its function gets it."""
+        """Return an event in the form in which its function gets it. An App removes its own data from the result."""
         return event
 
     def _follow_up_writer(self) -> FollowUpWriter | None:
-        """Return what writes the rows that follow from a store's results, after their calls. Only an App has such."""
+        """Return the writer of the follow-up rows for the transactions of one store. Only an App has one."""
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
-        """Have those rows written for an event that a wrapping handler has routed."""
+        """Have an App's follow-up rows written for an event that a wrapping handler has routed."""
 
     def _function_for(self, event: Event) -> UserFunction | None:
         by_state = self._routes.get(event.handler or OTHER_TYPES, self._routes.get(OTHER_TYPES))
@@ -109,7 +117,7 @@ class Router:
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
     def _declare_type(self, name: str) -> None:
-        """Know a type of task, so that its results are just stored while it has no function."""
+        """Make a type of task known, so that its results are just stored while it has no function."""
         self._routes.setdefault(name, {})
 
     def _add(self, types: Iterable[str], states: Iterable[str], function: UserFunction | None) -> None:
@@ -133,7 +141,7 @@ def prepare_events(router: Router, events: Iterable[Event]) -> list[Event]:
 
 
 def follow_up_writer_of(router: Router) -> FollowUpWriter | None:
-    """Return the last step for the transactions of one store."""
+    """Return the router's `FollowUpWriter` for the transactions of one store, if it has one."""
     return router._follow_up_writer()  # noqa: SLF001 - hidden from users only
 
 

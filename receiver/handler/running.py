@@ -1,13 +1,14 @@
-"""Run a user's function: an async one on the event loop, and any other in a thread.
+"""Runs a function of the user's handler: an async one on the event loop, and any other in a thread.
 
 That choice can be wrong for a wrapper, which only shows when it fails. `run` then records the function in
-`call.misplaced`, and `Handler` undoes the call and repeats it with the function in the other place. The cases are:
+`call.misplaced`. `Handler` undoes the call, adds the function to `call.moved`, and repeats the call, in which the
+function runs in the other place. The cases are:
 
-- It wraps an async function, but fails before it returns, as `asyncio.run` does on the loop.
+- It wraps an async function, but fails before it returns, as `asyncio.run` does on the event loop.
 - It has used its blocking transaction and returned an awaitable, which fails: `lambda tx, e: book(tx.session, e)`.
-- It has asked for what only the loop has: `lambda tx, e: gather(...)`.
+- It has asked for something that needs the event loop: `lambda tx, e: gather(...)`.
 
-Other failures are not repeated, because a plain function would block the loop.
+Other failures are not repeated, because a plain function would block the event loop.
 """
 
 from __future__ import annotations
@@ -59,11 +60,13 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
 
 
 def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
+    """Call an async function, or a plain one that was moved here because it has failed in its thread."""
     if function not in call.moved:
         return function.target(call.transaction, argument)
     if (earlier_error := call.moved[function]) is None:
         return function.target(call.sync_transaction, argument)
-    # It has returned in its thread. If it goes wrong here, it really blocks, and the earlier failure is the true one.
+    # In its thread, it returned an awaitable that failed. If it goes wrong here too, it really is a blocking function,
+    # and the earlier failure is the true one.
     try:
         result = function.target(call.sync_transaction, argument)
     except Exception:  # noqa: BLE001
@@ -76,6 +79,7 @@ def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> 
 
 
 async def _call_in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
+    """Call the function in the call's thread, and take over the context variables that it has set there."""
     results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
 
     def run() -> Context:
@@ -93,7 +97,7 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
 
 
 def _needs_event_loop(error: Exception) -> bool:
-    """Whether a function has failed in its thread for want of the event loop. The error's origin tells that."""
+    """Whether a function has failed in its thread because no event loop runs there. Where it was raised tells that."""
     if type(error) not in {RuntimeError, TypeError}:
         return type(error) is OnlyAsync
     innermost: Any = error.__traceback__

@@ -1,8 +1,10 @@
-"""The thread of a call. Each call has its own, so that no thread-local value reaches another event.
+"""The thread in which the blocking code of one call of the user's handler runs.
 
-Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So a thread can be
-`keep_alive` until the transaction's outcome is known. It then runs all blocking work of its call: the function, Django's
-async methods, and the callbacks after the COMMIT.
+Each call has its own thread instead of one from a pool, so that no thread-local value reaches another event.
+
+Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So with `keep_alive`, a
+thread lasts until the transaction's outcome is known. It then runs all blocking work of its call: the function,
+Django's async methods, and the callbacks after the COMMIT.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREAD_NAME: Final = "receiver-handler"
-"""The name of a call's thread. `handed` skips threads with this name, because their jobs already get the context."""
+"""`background_work` skips threads with this name, because their jobs already get the context."""
 
 MAX_THREADS: Final = 512
 """How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
@@ -37,7 +39,7 @@ _thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 
 
 class HandlerThread(Executor):
-    """Runs jobs in order. The thread starts with a job, and ends with the last one unless it is `keep_alive`."""
+    """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set."""
 
     def __init__(self) -> None:
         self.keep_alive = False
@@ -102,7 +104,7 @@ class HandlerThread(Executor):
         return future
 
     def add(self, job: Callable[[], object], on_done: Callable[..., object] = lambda *_: None) -> None:
-        """Run a job after the others, and pass its value and its exception to `on_done`. Any thread can call this."""
+        """Queue a job, and pass its value and its exception to `on_done` afterwards. Any thread can call this."""
         with self._lock:
             self._jobs.append((job, on_done))
             if self._thread is not None:

@@ -1,9 +1,10 @@
-"""Make a datetime with a zone keep its instant when it is written to a TIMESTAMP column. No I/O.
+"""Makes a datetime with a zone keep its instant when the user's handler writes it to a TIMESTAMP column. No I/O.
 
 The driver drops the zone, and MySQL reads the remaining digits in the session's zone. In a TIMESTAMP, that gives
 another instant. A DATETIME has no zone and must keep the digits that it is given, so no literal suits both types.
-Therefore each literal is first followed by a marker: a comment with its UTC time. When the statement is complete,
-`MarkedStatement` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP.
+Therefore `dbapi` first appends a marker to each literal: a comment with its UTC time. When the statement is complete,
+`MarkedStatement` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP. It does not
+parse the SQL fully, but works on the list of its words.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ COLUMNS: Final = Statement(
     " WHERE TABLE_SCHEMA IN (DATABASE(), %s) AND TABLE_NAME IN (%s) ORDER BY TABLE_NAME, ORDINAL_POSITION",
     ("names", "names"),
 )
-"""Reads the column types of every table that a statement may refer to. The parameter is `Marked.names`."""
+"""Reads the column types of every table that a statement may refer to. The parameter is `MarkedStatement.names`."""
 
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
@@ -44,7 +45,7 @@ def add_marker(literal: str, value: datetime) -> str:
 
 
 class MarkedStatement:
-    """A statement that contains markers. The regex `quoted_or_comment` matches its strings, quoted names and comments."""
+    """A statement that contains markers. `quoted_or_comment` matches its strings, quoted names and comments."""
 
     def __init__(self, sql: str, quoted_or_comment: re.Pattern[str]) -> None:
         self._sql = sql

@@ -1,4 +1,9 @@
-"""What a handler gets: SQLAlchemy's own connection and session, which can do everything but end the transaction."""
+"""The `transaction` that the user's handler gets, and the state of one call of the handler.
+
+`Transaction` is for async handlers, and `SyncTransaction` for plain functions. Both offer SQLAlchemy's own connection
+and session, on top of the DB-API connection in `dbapi`. These can do everything but end the transaction, which the
+receiver commits together with the event. `CallScope` owns all these objects, and `call.py` creates one for each call.
+"""
 
 from __future__ import annotations
 
@@ -96,6 +101,7 @@ class SyncTransaction:
 
     @property
     def _async_transaction(self) -> Any:
+        """The async transaction if the caller is on the event loop, or None in a thread, where it may block."""
         # A plain function can pass this object to an async one, and return its coroutine, which runs on the loop.
         dbapi = self._call.dbapi
         if not dbapi.on_loop:
@@ -155,13 +161,16 @@ def count_gc_promotions() -> int:
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
-    In a `strict` call, a write through another connection is refused, and not only reported. The callbacks in `end_callbacks`
-    run when the handler has ended, and can fail the event. Those in `outcome_callbacks` run in a copy of `context` when the
-    transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
+    The connection and the session are only created when they are first used. So `"session" in vars(self)` tells whether
+    the handler has used its session.
 
-    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse,
-    with the error of the awaitable that it has returned, if any. `moved` has these from earlier tries of this call; see
-    `running`. Only `receiver.django` uses `loan`.
+    - In a `strict` call, a write through another connection is refused, and not only reported.
+    - `end_callbacks` run when the handler has ended, and can fail the event.
+    - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
+      for the call's thread, false for the event loop.
+    - `misplaced` is set if a function should be tried in a thread instead of on the event loop, or the reverse. `moved`
+      has such functions from earlier tries of this call, each with its `awaitable_error`. See `running`.
+    - Only `receiver.django` uses `django_state`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -183,7 +192,7 @@ class CallScope:
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
         if engine.sync_engine._has_events or getattr(Connection, "_has_events", False):  # noqa: SLF001
-            _ = self._connection  # listeners of all connections also hear of a call that does not use SQLAlchemy
+            _ = self._connection  # listeners of all connections must also see a call that does not use SQLAlchemy
 
     @cached_property
     def _connection(self) -> _Connection:
@@ -212,12 +221,12 @@ class CallScope:
         return session
 
     def close(self) -> None:
-        """End what has lasted for the call's callbacks."""
+        """Let the call's thread end, and mark its origin as ended. Both had to last for the `outcome_callbacks`."""
         self.origin.has_ended = True
         self.thread.close()
 
     def ids_referenced_elsewhere(self) -> set[int]:
-        """Return the ids of the objects for the handler to which more than this call refers."""
+        """Return the ids of the handler's transaction, session and connection, if other objects refer to them."""
         members = vars(self)
         ours = {"transaction": 1, "sync_transaction": 1, "session": 1, "connection": 2 if "session" in members else 1}
         # `getrefcount` also counts its own argument.
@@ -339,6 +348,8 @@ async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mis
 
 
 def _create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
+    """Create an engine that only provides the dialect for this server. It cannot open a connection."""
+
     def refuse_connection() -> NoReturn:
         raise NotAllowed("another connection would not commit with the event: use transaction.connection")
 
@@ -362,6 +373,8 @@ class OnlyAsync(AttributeError):
 
 
 def _only_async(name: str) -> property:
+    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop."""
+
     def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
         if (
@@ -374,6 +387,8 @@ def _only_async(name: str) -> property:
 
 
 class _RefusesToEnd:
+    """A mixin for SQLAlchemy's Connection and Session that refuses `commit`, `rollback` and `close`."""
+
     dbapi: GuardedConnection
 
     run_sync = _only_async("run_sync")
@@ -412,7 +427,7 @@ class _Session(_RefusesToEnd, Session):
         return transaction
 
     def unflushed(self) -> frozenset[int] | None:
-        """See `Guard.unflushed`."""
+        """See `StatementGuard.unflushed`."""
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:

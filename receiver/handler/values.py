@@ -1,4 +1,8 @@
-"""How the values of a handler are written into its statements. No I/O."""
+"""Converts the parameters of the SQL that the user's handler runs. No I/O.
+
+`adapt_parameter` prepares a parameter of `Transaction.execute` or `fetch` before SQLAlchemy gets it. `encoders` has the
+functions with which `dbapi` then writes each value as an SQL literal.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +55,10 @@ def adapt_parameter(statement: str | Executable, name: str, value: object) -> ob
 
 
 def _takes_list(statement: str | Executable, name: str) -> bool:
+    """Whether we must expand a list for this parameter, which is so in SQL text if SQLAlchemy has no type for it.
+
+    With `IN :ids`, the encoder writes the list, with its parentheses. Raises NotAllowed for `= :name`.
+    """
     clause = text_clause(statement) if isinstance(statement, str) else statement
     if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
         return False

@@ -1,6 +1,8 @@
-"""Notice what a handler does beside its transaction: a forgotten `await`, and a write through another connection.
+"""Detects that the user's handler writes through another connection than that of its event's transaction.
 
-The hooks are set once for the process. They do nothing for code that does not belong to a call of a handler.
+Such a write does not commit with the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see
+each statement. `install_hooks` also installs those of `awaits` and `background_work`. All are installed once for the
+process, and do nothing for code that does not belong to a call of a handler.
 """
 
 from __future__ import annotations

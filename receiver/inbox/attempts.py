@@ -1,6 +1,8 @@
-"""For a function that has its own rules for retries, as a Celery task has: its attempt, and its two answers.
+"""Lets a function that runs in the inbox's transaction have its own rules for retries, as a Celery task has.
 
-The result stays one delivery through all tries. So after a restore, a replay has only one call to make for it.
+The function reads the number of its attempt with `attempt_of`, and raises `Retrying` or `GivingUp` to say what follows
+a failure. Through all tries, Orbit delivers the same event again, and no new task is created. So after a restore of the
+database, a replay has only one call to make for it.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ ATTEMPTS: Final[ContextVar[Mapping[str, int] | None]] = ContextVar("receiver_att
 """The attempts of the deliveries whose events the running transaction stores, by the events' ids."""
 
 RETRYING: Final = "retry"
-"""The cause of a delivery that waits because its function has asked for that. It is no failure, and is not hurried."""
+"""The cause that is stored for a delivery whose function has asked for a retry. It is no failure, nor retried early."""
 
 
 def attempt_of(event_id: str) -> int:
@@ -31,7 +33,7 @@ class Retrying(Exception):
 
 
 class GivingUp(Exception):
-    """Roll back, and discard the event. `end` describes `error` for the task that announces the failure."""
+    """Roll back, and discard the event. `end` describes `error` for the task that runs the failure's hooks."""
 
     def __init__(self, error: Exception, end: Mapping[str, object]) -> None:
         super().__init__(error, end)

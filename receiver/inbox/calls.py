@@ -1,9 +1,12 @@
-"""The calls of the handler in one transaction: their time limit, and what follows when it has passed.
+"""Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
 
-Cancelling a statement only drops its connection. MySQL goes on with it and keeps the transaction's locks, so the
-session is killed. An account may kill its own sessions. But an id only means the same session on the same run of the
-same server, and some proxies have ids of their own. In any doubt, nothing is killed. OceanBase needs no
-KILL, because it ends the statement of a lost connection by itself.
+`HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. `GroupSizer`
+chooses the size of later groups from those times. The handler itself is behind `Dispatcher`.
+
+When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
+keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
+same session on the same run of the same server, and some proxies have ids of their own. In any doubt, nothing is
+killed. OceanBase needs no KILL, because it ends the statement of a lost connection by itself.
 """
 
 from __future__ import annotations
@@ -41,7 +44,8 @@ MAX_CALLS: Final = 64
 """The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
 groups at once are faster: MySQL works for one group while the handler runs for another."""
 SHORT_TRY_S: Final = 0.05
-"""The least time for an event in a short try. The client enforces it, because MySQL's lock timeout is at least 1 s."""
+"""The least time for an event in a short try, in which a call is interrupted as soon as it takes unusually long; see
+`queue`. The client enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 KILL_TIMEOUT_S: Final = 2.0
@@ -117,9 +121,9 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    In a short try, `short_s` gives the time that the handler has for an event. `returned_calls` counts the calls that have
-    returned, `handled_events` the events that are handled, and `took_s` the time for them. `current` has the events of the call
-    that is running or has failed.
+    `grouped` says that the transaction has several events. In a short try, `short_s` gives the time that the handler
+    has for an event. `returned_calls` and `handled_events` count what has succeeded, and `took_s` is the time for that.
+    `current` has the events of the call that is running or has failed.
     """
 
     def __init__(
@@ -137,8 +141,10 @@ class HandlerCalls:
         self._now = asyncio.get_running_loop().time
         self._created_at = self._now()
         self._allowed_s = 0.0
+        """How much time the latest call was given."""
         self._transaction: Transaction | None = None
         self._session = (0, "")
+        """The id of the transaction's MySQL session, and the identity of its server."""
         self.overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
         self._waiting: list[Any] = []
@@ -154,9 +160,9 @@ class HandlerCalls:
     async def transact(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
     ) -> T:
-        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the `TransactionOutcome` to the waiting calls.
+        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the outcome to the waiting calls.
 
-        Raises HandlerFailed if a call has used up its time.
+        `wait_sql` provides `TransactionOutcome.wait_sql`. Raises HandlerFailed if a call has used up its time.
         """
         with suppress(NeedsSavepoint):
             return await self._try_transaction(lane, work, wait_sql)
@@ -190,6 +196,7 @@ class HandlerCalls:
         return value
 
     async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run and commit the transaction. After a timeout, raise an error that blames the handler or the database."""
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
@@ -269,7 +276,7 @@ class HandlerCalls:
             return error.errno in _NOT_KILLED
 
     async def _kill_session(self, other: Transaction) -> bool:
-        """Kill the session of the dropped connection. Return false if its server or the way to it has failed."""
+        """Kill the session of the dropped connection. Return false if its server or the network has failed."""
         assert self._transaction is not None
         session_id, server = self._session
         other_id, other_server = await other.identity()

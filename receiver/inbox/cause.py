@@ -1,7 +1,7 @@
-"""The cause of a failed delivery: `OUTCOME`, or `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`.
+"""Writes and parses the cause of a failed delivery, which is the text that Orbit keeps about why an event has failed.
 
-Orbit stores one text for it, receivers of other releases read it, and users' scripts pass it to `--cause`. So it is a
-format that must stay as it is, and not a message that can be reworded.
+The format is `OUTCOME`, or `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases
+read it, and users' scripts pass it to `--cause`. So it must stay as it is, and is not a message that can be reworded.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Decide what becomes of an event after a try: acknowledge it, try again, release it, or pause. No I/O, no clock.
+"""Decides what becomes of an event after a try to store it: acknowledge it, try again, release it, or pause.
 
-An event is only tried again within its lease, so that no other consumer works on it at the same time. Whatever takes
-longer is released, and waits in Orbit, where it takes no room from other events.
+`queue` calls `decide` for each event of a group, which is the batch of events that shared a transaction. There is no
+I/O and no clock here. A try is one transaction. An attempt is one of the limited deliveries that Orbit counts for an
+event, and can have several tries.
+
+An event is only tried again within its lease, the time for which Orbit gives it to no other consumer. Whatever takes
+longer is released: it goes back to Orbit and waits there, where it takes no room from other events.
 """
 
 from __future__ import annotations
@@ -48,9 +52,14 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was doing at
-    that moment: it is the number of events in the running call if this event was among them, 0 if it was not, and None
-    if no call was running. `has_later_event` is true if a later event of the same task waits in the queue.
+    If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was
+    doing at that moment:
+
+    - None: no call was running;
+    - 0: a call was running for other events;
+    - 1 or more: a call was running for so many events, and this was one of them.
+
+    `has_later_event` is true if a later event of the same task waits in the queue.
     """
 
     verdict: Applied | Exception
@@ -95,7 +104,7 @@ class RetryState:
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure.
 
-        Return None, and count nothing, after any other result, a `is_group_failure` failure, or a timeout in the queue.
+        Return None, and count nothing, after any other result, a failure of a whole group, or a timeout in the queue.
         """
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
@@ -117,7 +126,7 @@ class Conditions(NamedTuple):
     jitter: float = 1.0
 
     def forbid_retry(self, state: RetryState) -> bool:
-        """Whether a drain or an outage forbids another try of this event.
+        """Whether a drain, as at shutdown, or an outage of the database forbids another try of this event.
 
         In an outage, only events that have already reached the database go on, because their try may have committed.
         """
@@ -158,7 +167,7 @@ Decision = Acknowledge | TryAgain | Release | Pause
 
 
 def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Decision:
-    """Decide about an event. `state` has already noted the result."""
+    """Decide about an event. The caller has already passed the result to `state.count_failure`."""
     verdict = result.verdict
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)

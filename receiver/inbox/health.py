@@ -1,4 +1,7 @@
-"""The health of the database. In an outage, the consumer pauses, and a probe finds out when the database works again.
+"""Tracks whether the application's database works, like a circuit breaker for the consumer of result events.
+
+`queue` reports each failure and success here. In an outage, the consumer pauses, and a probe finds out when the
+database works again. An event is in doubt while it is unknown whether its COMMIT, which got no answer, has succeeded.
 
     AVAILABLE ──a COMMIT gets no answer──▶ DOUBTFUL ──an event is stored──▶ AVAILABLE
         │                                     │ three times in a row
@@ -27,7 +30,9 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 DOUBTS: Final = 3
+"""So many unconfirmed COMMITs in a row begin an outage."""
 IN_DOUBT_MAX: Final = 1000
+"""How many events in doubt are remembered at most."""
 IDLE_S: Final = 30.0
 """If no event was stored for this long, the receiver pings the database."""
 FIRST_PROBE_S: Final = 2.0
@@ -45,7 +50,7 @@ class Health:
         self.outages = 0
         """The number of outages that have begun."""
         self.reason = ""
-        """What a person must change to end the outage, if that is known."""
+        """What an operator must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
         self._unconfirmed_in_a_row = 0
         self._last_unconfirmed: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
@@ -113,7 +118,7 @@ class Health:
                 self.record_failed(error)
 
     async def until_available(self, probe: Callable[[Event | None, int], Awaitable[bool]]) -> None:
-        """Call `probe` with growing pauses until it returns true, and then end the outage.
+        """Call `probe` with exponential backoff until it returns true, and then end the outage.
 
         `probe` gets the last event that was in doubt, if any, and the number of the probe.
         """

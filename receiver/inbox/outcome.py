@@ -1,11 +1,14 @@
-"""The possible outcomes of an event. Code, logs, metrics and documentation use the same words.
+"""The possible outcomes of storing a result event, and the exceptions for an event that was not stored.
+
+Code, logs, metrics and documentation use the same words. The inbox is the table with a row for each stored event, and
+the view is the row with a task's latest state.
 
 EventRefused           the event was not stored, and trying again at once would not help; it is logged each time
 ├── InvalidEvent       it is not a result event for this receiver
 ├── EventConflict      the inbox has the same event id with other content
 ├── VersionConflict    the view has the same task version from another event
 ├── HandlerFailed      your own function raised an exception
-└── Discarded          a person has decided that it is not needed
+└── Discarded          an operator has decided that it is not needed
 Undecided              the database has not stored the event in time, or has not confirmed it
 """
 
@@ -78,7 +81,7 @@ class EventRefused(Exception):
 
 
 class Discarded(EventRefused):
-    """The quarantine has this event as discarded, but Orbit still delivers it."""
+    """An operator has discarded this event in the quarantine (the dead-letter table), but Orbit still delivers it."""
 
     outcome = Outcome.INVALID
 

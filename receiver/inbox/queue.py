@@ -1,10 +1,14 @@
-"""The queue in front of the store. It forms the groups that share a transaction, and it alone repeats transactions.
+"""The in-memory queue in front of the store, which writes result events to the application's database.
+
+The consumer puts its events here, and gets a final decision for each. The queue forms groups, which are batches of
+events that share a transaction. It is also the only code that repeats a transaction. Its rules are:
 
 1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
 3. Events that were delivered before, must run alone, or are of an unknown type have a low priority: they share no
    transaction with the others, and get at most half of the transactions.
-4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try.
+4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try, in
+   which its call is interrupted as soon as it takes unusually long.
 5. After a deadlock, there is one transaction at a time for a while.
 6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
@@ -59,6 +63,8 @@ FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
 
 @dataclass(slots=True, eq=False)
 class _Caller:
+    """One call of `InboxQueue.put`, which waits for the decisions about its entries."""
+
     decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
     """This queue needs no limit, because it never holds more than the caller's own entries."""
     has_left: bool = False
@@ -72,7 +78,7 @@ class Entry(RetryState):
     position: int = 0
     low_priority: bool = False
     is_requested: bool = False
-    """Whether a person has asked for this try, which overrides an earlier discard."""
+    """Whether an operator has asked for this try, which overrides an earlier discard."""
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -108,8 +114,8 @@ class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
     When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` names
-    events that a person has discarded. Only events with a lease can begin an outage in `health`, because the purpose of
-    pausing is to save the attempts of deliveries.
+    events that an operator has discarded. Only events with a lease from Orbit can begin an outage in `health`, because
+    the purpose of pausing is to save the attempts of deliveries.
     """
 
     def __init__(
@@ -157,7 +163,7 @@ class InboxQueue:
         return self._store.on_result is not None
 
     def knows_task_type(self, event: Event) -> bool:
-        """Whether the type of the event's task is no reason to refuse it."""
+        """Whether the handler knows the type of the event's task. It is true if there is no handler."""
         return unknown_type_failure(self._store.on_result, event) is None
 
     async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
@@ -318,6 +324,7 @@ class InboxQueue:
         asyncio.get_running_loop().call_soon(self._start_transactions)
 
     def _on_group_failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
+        """Work out what a failed transaction means for each of its entries, and decide about them."""
         if isinstance(error, CommitUnconfirmed):
             fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
             rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in group]
@@ -403,6 +410,6 @@ def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s:
         "tries": entry.tries,
         **failure_log_fields(failure),
     }
-    # A lost connection says nothing about the event. If the database is away, another line says so once.
+    # A lost connection says nothing about the event. If the database is unavailable, another line says so once.
     level = "debug" if failure.kind is Kind.RECONNECT and not entry.in_doubt else "warning"
     log_each(__name__, level, "trying event again", [row | {"delay_s": round(delay_s, 3)}])

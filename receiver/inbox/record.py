@@ -1,4 +1,7 @@
-"""Convert an event into the values of its two rows. No I/O."""
+"""Converts a result event into the column values of the two rows that `store` writes for it. No I/O.
+
+The inbox has one row for each event. The view has one row for each task, with the state and result of its latest event.
+"""
 
 from __future__ import annotations
 

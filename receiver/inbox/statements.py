@@ -1,4 +1,7 @@
-"""The statements of the store's transaction, compiled once.
+"""The SQL statements of the transaction in `store`, compiled once, and those of the probe that tests the database.
+
+The inbox (`receiver_inbox`) has a row for each result event. A view (in `receiver_task_views`) is the row with a task's
+latest state and version. An event is stale if its task's view already has a higher version.
 
 No decision depends on the row count or LAST_INSERT_ID, because triggers on the tables can change both: an AFTER trigger
 resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger that fills a column, an unchanged row counts as changed.

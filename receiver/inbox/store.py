@@ -1,4 +1,7 @@
-"""The receiver's only transaction. It stores a group of events and updates their views. One event is a group too.
+"""The transaction that stores a group (a batch) of result events exactly once. One event is a group too.
+
+It inserts each event into the inbox table, whose primary key detects a duplicate. It then updates the task's view, the
+row with its latest state, unless the event is stale: older than the view. Finally, it calls the user's handler.
 
 After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
@@ -52,6 +55,7 @@ LOOKAHEAD_GROUPS: Final = 16
 _APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
 _DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
+"""The verdict for a duplicate, by whether the event had updated its view when it was first stored."""
 
 Verdict: TypeAlias = "Applied | Exception"
 """What `Store.apply` returns or raises."""
@@ -140,7 +144,11 @@ class Store:
     async def _write_until_decided(
         self, records: Sequence[Record], deadline: float, calls: HandlerCalls | None
     ) -> dict[str, Verdict]:
-        """Write the events as if all were new. After error 1062, compare digests and write the rest."""
+        """Write the events as if all were new, which is fastest, and start again with more checks if they are not.
+
+        After a duplicate key, `lookup` first finds the events that are already stored. After NOT_NEWER, `compare` reads
+        the views before it writes them. Events that have got their verdict are left out of the next round.
+        """
         lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
         self._groups_to_look_up, self._groups_to_compare = (
             self._groups_to_look_up - lookup,

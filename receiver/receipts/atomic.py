@@ -1,4 +1,8 @@
-"""The transaction of `once` on Django's connection. It is Django's own `atomic`, entered and left step by step."""
+"""The transaction in which `once` runs a function and stores its receipt, on Django's connection.
+
+It is Django's own `atomic`. But `call.py` must tell an error of the function from one of the COMMIT, so `atomic` is
+entered and left by separate methods instead of a `with` statement.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ _ADVICE: Final = {
 
 
 class AtomicTransaction:
-    """A `Transaction`. The methods raise Django's errors."""
+    """Implements `receiver.receipts.transaction.Transaction`. The methods raise Django's errors."""
 
     advice_if_open = "remove the outer atomic"
     advice_if_broken = (
@@ -46,7 +50,7 @@ class AtomicTransaction:
 
     @staticmethod
     def is_outage(error: Exception) -> bool:
-        """Django's errors have the arguments of the driver's."""
+        """Whether the server takes no writes now. Django's errors have the same arguments as the driver's."""
         return outages.is_outage(error)
 
     @property
@@ -66,7 +70,10 @@ class AtomicTransaction:
         return error
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Also set `wants_rollback`. Django has one flag for that wish and for a caught error, as of `bulk_create`."""
+        """Call the function in the open transaction, and set `wants_rollback` if it calls `set_rollback(True)`.
+
+        That needs a wrapper, because Django has one flag for that request and for a caught error, as of `bulk_create`.
+        """
         connection, set_rollback = self.connection, self.connection.set_rollback
 
         def record_rollback(rollback: bool) -> None:
@@ -81,7 +88,7 @@ class AtomicTransaction:
             del connection.set_rollback
 
     def is_part_of(self, outer: object) -> bool:
-        """Each thread has its own connection."""
+        """Whether an outer call of `once` has the same connection. Each thread has its own."""
         return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -119,7 +126,7 @@ class AtomicTransaction:
                 self._hooks.append((savepoints, callback, robust))
 
     def commit(self) -> None:
-        """After any error, the outcome is unknown."""
+        """Send the COMMIT. After any error, the outcome is unknown."""
         atomic, self._atomic = self._atomic, None
         atomic.__exit__(None, None, None)
 
@@ -152,6 +159,7 @@ class AtomicTransaction:
 
     @contextmanager
     def _cursor_after(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
+        """Execute one of our statements, and yield its cursor. An error about a missing table or grant gets advice."""
         with self.connection.cursor() as cursor:
             try:
                 cursor.execute(qualify_tables(sql, self._database) if self._database else sql, values)
@@ -163,5 +171,5 @@ class AtomicTransaction:
 
     @cached_property
     def _database(self) -> str:
-        """Receipts stay in the configured database, even if the task changes to a tenant's."""
+        """The configured database, escaped for SQL. Receipts stay in it, even if the task changes to a tenant's."""
         return configured_database_name(self.connection).replace("%", "%%")

@@ -1,7 +1,11 @@
-"""Which sessions use the connection of `once` while its function runs.
+"""Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
-The connection takes the place of its engine after a session has chosen that. So `get_bind` can be anything, and a
-scoped session stays covered when `remove()` or another app context of Flask replaces it.
+The function's rows must commit in the same transaction as its receipt, the row by which a later attempt skips it. A
+session that uses this connection is called covered. The listeners at the end of this module apply to all sessions and
+engines, and do nothing outside of `once`.
+
+The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
+a scoped session stays covered when `remove()` or another app context of Flask replaces it.
 """
 
 from __future__ import annotations
@@ -30,7 +34,10 @@ _CURRENT_BINDING: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_
 
 
 class Binding:
-    """One call of the function. `stale` has the instances that earlier calls have added before their rollback."""
+    """Binds sessions to the guard's connection for one call of the function.
+
+    `stale` has the ORM instances that earlier calls have added before they were rolled back.
+    """
 
     def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]]) -> None:
         self.guard, self.is_active = guard, False
@@ -38,13 +45,15 @@ class Binding:
         self._sessions: list[Session] = []
         self._registries: set[scoped_session[Any]] = set()
         self._other_connections: WeakSet[Connection] = WeakSet()
+        """The connections that covered sessions have to other engines."""
         self._read_only_outer: set[SessionTransaction] = set()
+        """The transactions of sessions that were the outermost on the connection, with no write pending there."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
         self._stale = stale
 
     @contextmanager
     def activate(self) -> Iterator[None]:
-        """At the end, the sessions commit or roll back, so that none keeps the connection."""
+        """Apply the binding in a block. Then the sessions commit or roll back, so that none keeps the connection."""
         token, self.is_active = _CURRENT_BINDING.set(self), True
         try:
             yield
@@ -57,9 +66,8 @@ class Binding:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            SESSION_CONNECTIONS.discard(
-                self.guard.connection
-            )  # it still writes the held tasks, perhaps inside an outer call
+            # The connection still writes the deferred tasks, perhaps inside an outer call.
+            SESSION_CONNECTIONS.discard(self.guard.connection)
 
     def can_cover(self, session: Session, engine: object) -> bool:
         """Whether an inner call of `once` can use the connection with this session."""
@@ -83,7 +91,10 @@ class Binding:
             session.expire_all()
 
     def on_instance_added(self, session: Session, state: InstanceState[Any]) -> None:
-        """An instance that was flushed before has no changes any more, so a repeated call would not write it."""
+        """Track an instance that a session adds, and refuse one that was added by a call that was rolled back.
+
+        An instance that was flushed before has no changes any more, so a repeated call would not write it.
+        """
         if state in self._stale:
             raise logged_error(
                 f"once cannot repeat a function that adds a {state.class_.__name__} from outside of it, so none of its"
@@ -119,7 +130,10 @@ class Binding:
         return connection
 
     def on_transaction_end(self, transaction: SessionTransaction) -> None:
-        """An outer session that has only read is often closed without a commit, which must not undo an inner one."""
+        """Protect the writes so far when a transaction in `_read_only_outer` ends.
+
+        An outer session that has only read is often closed without a commit, which must not undo an inner one.
+        """
         if transaction in self._read_only_outer and not self.guard.is_broken:
             self._read_only_outer.remove(transaction)
             self.guard.set_savepoint()

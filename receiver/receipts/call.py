@@ -1,7 +1,13 @@
-"""One call of `once` that has a receipt.
+"""Runs one call of a function that `once` wraps, so that its transaction commits only once for its task.
 
-Only the receipt's INSERT says whether the function has committed. It waits for a transaction that is still open, which
-a SELECT would not. So whatever goes wrong, the call begins again with that INSERT:
+The transaction begins by inserting a receipt, a row that commits together with the function's rows:
+
+1. If the INSERT succeeds, the function is called, its return value is stored in the receipt, and all is committed.
+2. If the INSERT finds a duplicate key (error 1062), the function has committed before. It is skipped, and the value
+   from the receipt is returned.
+
+Only the INSERT can tell these apart, because it waits for a transaction that is still open, which a SELECT would not.
+So whatever goes wrong, the call begins again with that INSERT:
 
 | what happened                                      | the next INSERT                                        |
 | -------------------------------------------------- | ------------------------------------------------------ |
@@ -9,7 +15,8 @@ a SELECT would not. So whatever goes wrong, the call begins again with that INSE
 | anything but OK after the COMMIT was sent          | has a new connection, and gets 1062 if that did commit |
 | MySQL is unavailable, or another attempt holds it  | is repeated until the attempt must stop                |
 
-Before each call of the function and each COMMIT, the attempt's record says whether it may go on.
+An attempt is one execution of the task by a worker. It must stop if the task is cancelled or its lease is over, for
+example. `Run` checks that before each call of the function and before each COMMIT.
 """
 
 from __future__ import annotations
@@ -75,7 +82,10 @@ def _warn_of_unstorable_value(name: str, loss: str) -> None:
 
 
 class OnceCall:
-    """`key` is the text of a step's key, or empty. `note` is stored beside the receipt."""
+    """One call of `once` that needs a receipt. Use it through `call_or_skip`.
+
+    `key` is the text of the key that the user has given to this step, or is empty. `note` is stored beside the receipt.
+    """
 
     def __init__(
         self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str, note: Note = NO_NOTE
@@ -84,9 +94,11 @@ class OnceCall:
         self._key, self._note = key, note
         self._step = receipts.step_of(run.scope, key)
         self._parameters = run.columns | {"step": self._step, "value": None} | note.columns(self._step)
+        """The parameters of the statements about this call's receipt."""
         self._stored_note = NO_NOTE
-        """That of the committed receipt."""
+        """The note of the committed receipt, once that has been read."""
         self._has_sent_commit = False
+        """Whether this call has sent a COMMIT that has succeeded, or may have."""
         self._earlier_interruption = run.attempt.interruption
         self._last_result: values.Stored | None = None
         """What the function has returned in its latest call."""
@@ -126,7 +138,7 @@ class OnceCall:
         return self._last_result.value
 
     def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call `_commit_with_retries` as an open transaction of the attempt, and leave the connection clean however it ends."""
+        """Call `_commit_with_retries` as an open transaction of the attempt. Always leave the connection clean."""
         try:
             with self._run.attempt.transactions.one_open(is_async=self._transaction.sleep_on_loop is not None):
                 try:
@@ -142,10 +154,14 @@ class OnceCall:
             raise logged_error(AFTER_END_MESSAGE.format("once")) from None
 
     def _handle_stop(self, error: BaseException) -> None:
-        """Record the stop that has ended the call, and raise an interruption that a library has hidden."""
+        """If a stop or a time limit has caused this error, record that in the attempt.
+
+        If a database error has hidden the time limit's exception, raise that exception instead.
+        """
         interruption = self._interruption
         if (interruption is not None or not isinstance(error, Exception)) and (stop := self._run.reason_to_stop()):
-            # Half of the steps are a clean end for a cancelled task, but a whole task may have just committed.
+            # A task with steps counts as cancelled wherever it stops between them. But a call without a key is the
+            # whole task's work, which may have just committed.
             is_unknown = stop is CancelledOnRequest and self._has_sent_commit and not self._key
             self._run.attempt.record_stop(Stopped if is_unknown else stop)
         if interruption is None:
@@ -158,7 +174,7 @@ class OnceCall:
 
     @property
     def _interruption(self) -> Interruption | None:
-        """The time limit that has struck during this call. Signals only reach the main thread."""
+        """The time limit that has interrupted this call, if any. Its signal only reaches the main thread."""
         latest = self._run.attempt.interruption
         is_new = latest is not self._earlier_interruption and threading.current_thread() is threading.main_thread()
         return latest if is_new else None
@@ -169,7 +185,10 @@ class OnceCall:
         return (interruption := self._interruption) is not None and interruption.is_in_database
 
     def _commit_with_retries(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Return the committed receipt, whoever has written it."""
+        """Return the committed receipt, whoever has written it.
+
+        Call the function again after a deadlock, an outage, or a COMMIT that has turned out to have failed.
+        """
         failures: list[Exception] = []
         while (receipt := self._begin_with_retries()) is None:
             self._has_sent_commit = False
@@ -193,6 +212,7 @@ class OnceCall:
         return receipt
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
+        """Call the function in the open transaction, store its return value in the receipt, and commit."""
         token = CURRENT_TRANSACTION.set(self._transaction)
         try:
             value = self._transaction.call(self._function, args, kwargs)
@@ -220,7 +240,7 @@ class OnceCall:
         return receipts.Receipt(self._run.context.attempt_id, 0, stored.text)
 
     def _serialize(self, value: object) -> values.Stored:
-        """Raises RuntimeError for a value that has no stored form."""
+        """Return the stored form of the function's value. Raises RuntimeError if it has none."""
         try:
             if is_awaitable(value):
                 close(value)
@@ -235,19 +255,24 @@ class OnceCall:
             ) from None
 
     def _sleep(self, seconds: float) -> bool:
-        """Return whether the attempt must stop."""
+        """Wait, and return whether the attempt must stop."""
         if self._transaction.sleep_on_loop is None:
             return self._run.context.cancelled.wait(seconds)
         self._transaction.sleep_on_loop(seconds)
         return self._run.context.cancelled.is_set()
 
     def _stoppable_waits(self) -> AbstractContextManager[None]:
-        """The task's own way to wait also pauses its time limits, but would block an event loop."""
+        """Return a context in which `outages.repeat` waits between its tries, and gives up if the attempt must stop.
+
+        The task's own waiter is preferred, because it also pauses the task's time limits. But it would block an event
+        loop.
+        """
         if outages.waits_out_outages() and self._transaction.sleep_on_loop is None:
             return nullcontext()
         return outages.waiting_out_outages(outages.OutageWaiter(self._sleep))
 
     def _begin_with_retries(self) -> receipts.Receipt | None:
+        """Repeat `_begin_and_insert` after temporary errors, until it succeeds or the attempt must stop."""
         with self._stoppable_waits():
             try:
                 return outages.retry_during_outage(self._begin_and_insert, self._is_temporary)
@@ -259,7 +284,7 @@ class OnceCall:
                 raise self._run.attempt.record_stop(stop or Stopped) from error
 
     def _begin_and_insert(self) -> receipts.Receipt | None:
-        """Return the committed receipt, or None with an open transaction that has inserted it."""
+        """Begin the transaction, and insert the receipt. Return None if it is new, or else the committed one."""
         if not self._has_sent_commit:  # otherwise, this only learns how the COMMIT has ended
             self._run.check_before_call(is_step=bool(self._key))
         try:
@@ -272,6 +297,7 @@ class OnceCall:
             raise
 
     def _insert_receipt(self) -> receipts.Receipt | None:
+        """Return None if the INSERT succeeds. After a duplicate key, read the committed receipt and its note."""
         try:
             self._transaction.execute(
                 receipts.INSERT_WITH_NOTE if any(self._note) else receipts.INSERT, self._parameters
@@ -291,6 +317,7 @@ class OnceCall:
         return receipts.Receipt(*row)
 
     def _receipts_of_other_attempts(self) -> Iterator[list[tuple[str, str]]]:
+        """Yield pages of steps with their stored values, for the cache that lets later steps skip without a query."""
         after = ""
         while True:
             rows = self._transaction.fetch(receipts.SHORT_VALUES, self._parameters | {"after": after})
@@ -304,6 +331,7 @@ class OnceCall:
         return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or self._transaction.is_outage(error))
 
     def _skip_call(self, stored_value: str) -> Any:
+        """Return the value that an earlier attempt has stored, after checking that it belongs to the same call."""
         self._run.check_before_commit()  # the code between the steps must stop too
         if not self._run.receipt_cache.mark_used(self._step):
             raise self._reused_key_error()

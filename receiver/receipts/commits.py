@@ -1,4 +1,8 @@
-"""The warning for a function that calls `commit()` inside `once`, where that only sets a savepoint."""
+"""Warns about a function that calls SQLAlchemy's `commit()` inside `once`, where that only sets a savepoint.
+
+`once` commits the real transaction after the function has returned, so the function may not do what its author expects.
+The warning comes once for each function and process, and names the line of the commit, which it finds in the stack.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ _OUR_COMMITTING_MODULES: Final = frozenset(f"receiver.receipts.{name}" for name 
 
 _CURRENT_FUNCTION: Final[ContextVar[Callable[..., Any] | None]] = ContextVar("receiver_once_function", default=None)
 _WARNED: Final[set[tuple[str, str]]] = set()
-"""The functions by name and place, because a closure or a partial is a new object for each step."""
+"""The functions that have had their warning, by name and place, because a closure or a partial is new for each step."""
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -64,7 +68,10 @@ def warn_about_commit() -> None:
 
 
 def _line_of_application(frames: list[FrameType]) -> str | None:
-    """There is none if another asyncio task or thread commits, as with `asyncio.shield(session.commit())`."""
+    """Return the `file:number` of the user's commit, given the frames from the inside out.
+
+    There is none if another asyncio task or thread commits, as with `asyncio.shield(session.commit())`.
+    """
     # A method named `commit`, as in a subclass of Session, only passes the call on too.
     own = (
         frame for frame in frames if _package_of(frame) not in _LIBRARY_PACKAGES and frame.f_code.co_name != "commit"

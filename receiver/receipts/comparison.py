@@ -1,4 +1,8 @@
-"""Compare a function's value with what its receipt gives back. No I/O.
+"""Compares the return value of a function of `once` with the value that is read back from its stored form. No I/O.
+
+A later attempt of the task skips the function and gets the stored value, so `values` only accepts a form that gives the
+same value back. A record here is an instance of a dataclass, an attrs class, a Struct or a Pydantic model. A `Place` is
+a position inside a value, with its path and its type annotations.
 
 `==` cannot tell: a class can leave fields out of it, NaN differs from itself, and a float equals a Decimal. So the two
 values are compared part by part. This is stricter than for a task's result, for which a list counts as a tuple.
@@ -22,11 +26,12 @@ _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 
 class Change(NamedTuple):
-    """`text` is a part of a sentence, and has neither values nor keys."""
+    """A difference between the two values. `text` is a part of a sentence, and shows neither values nor keys."""
 
     text: str
     is_conversion: bool = False
-    """Whether the manual names it: a subclass becomes its base, a record plain JSON, or a field its declared type."""
+    """Whether it is a documented conversion: a subclass becomes its base, a record plain JSON, or a field its declared
+    type."""
 
 
 def changes(original: object, loaded: object, hint: object) -> Iterator[Change]:

@@ -1,4 +1,8 @@
-"""The digest of the argument `content` of `once` and `first_time`. No I/O. It is stored, so it may never change."""
+"""Computes the digest of the argument `content` of `once` and `first_time`. No I/O.
+
+The digest is stored with the call's key. If the key comes again with another digest, the call is not a repetition, and
+raises Conflict instead of being skipped. Because digests are stored, the way to compute them may never change.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def digest_of(content: object) -> str | None:
 
 
 def differs(stored: str | None, given: str | None) -> bool:
-    """A missing digest matches any, because a deploy can begin or cease to pass the content."""
+    """Whether two digests conflict. None matches any, because a deploy can begin or cease to pass the content."""
     return stored is not None and given is not None and stored != given
 
 

@@ -1,4 +1,8 @@
-"""`once`, which decides whether a call needs a receipt."""
+"""The public decorator `once`, which lets a function's transaction commit only once for the task that calls it.
+
+This module checks the arguments, chooses between Django and SQLAlchemy, and decides whether a call needs a receipt: the
+row that commits with the function's rows, and by which a later attempt skips it. `call.py` runs the calls that do.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,8 @@ if TYPE_CHECKING:
     from receiver.receipts.sources import SessionSource
     from receiver.receipts.transaction import Transaction
 
-# It must see what a session writes before the first step. A sender with Django loads no SQLAlchemy.
+# The listeners of this module must see what a session writes before the first call of `once`. But a Django process that
+# only sends tasks should not have to load SQLAlchemy.
 if "sqlalchemy.orm" in sys.modules or "django" not in sys.modules:
     import_module("receiver.receipts.pending_work")
 
@@ -114,7 +119,7 @@ def once(
 
 
 def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any:
-    """A new greenlet does not know which exception its caller is handling."""
+    """Make a call as if in the `except` block for `error`. A new greenlet does not know what its caller is handling."""
     if error is None:
         return call()
     traceback = error.__traceback__
@@ -134,6 +139,7 @@ def _dispatch_call(
     key: str,
     digest: str | None,
 ) -> Any:
+    """Call the function with a receipt if this is the outermost `once` of a running task, and otherwise without one."""
     run, outer = current_run(), CURRENT_TRANSACTION.get()
     if run is None:
         _warn_under_celery_worker(function)
@@ -154,7 +160,10 @@ def _dispatch_call(
 
 
 def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None) -> Note:
-    """A call follows a failure if it is in an `except` block, or if another function has been rolled back."""
+    """Return the note for a call without a key; see `notes`.
+
+    A call follows a failure if it is in an `except` block, or if another function has been rolled back.
+    """
     identity = identity_of(function)
     follows_failure = sys.exception() is not None or bool(run.failed_without_key - {identity})
     return Note(identity, follows_failure, digest)
@@ -178,7 +187,10 @@ def _atomic_class() -> Callable[[], Transaction]:
 
 
 def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...]) -> None:
-    """A skipped call would leave its items to the next step, and a repeated one would find them gone."""
+    """Raise RuntimeError if an argument is an iterator.
+
+    A skipped call would leave its items to the next step, and a repeated one would find them gone.
+    """
     for argument in arguments:
         if issubclass(type(argument), Iterator):
             raise logged_error(

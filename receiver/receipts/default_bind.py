@@ -1,4 +1,7 @@
-"""Which engine of a session gets our rows."""
+"""Finds the engine of a SQLAlchemy session to which `once` and `first_time` write their own rows.
+
+A session can have several engines (binds), such as one for each model, or a primary and a replica.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,11 @@ from sqlalchemy import Connection, Engine, table
 from sqlalchemy.exc import UnboundExecutionError
 
 _SAMPLE_WRITE: Final = table("receiver_receipts").insert()
-"""A session that sends reads to a replica chooses its primary for this."""
+"""Passed to `get_bind`, so that a session that sends reads to a replica chooses its primary. It is never executed."""
 
 
 class AmbiguousBind(TypeError):
-    """A session has no default engine, and not just one other."""
+    """A session has no default engine, and has either several other engines or none."""
 
 
 def bind_of(session: Any) -> Engine | Connection:

@@ -1,6 +1,8 @@
-"""The tasks that a function of `once(session=...)` has sent. They are written just before its COMMIT.
+"""Collects the tasks that a function of `once(session=...)` sends, so that they are written just before its COMMIT.
 
-In the session's own transaction, the task of `commit(); task.delay(order.id); close()` would be rolled back.
+A task is sent by writing a row to the outbox table. If that happened at once, in the session's own transaction, the
+task of `commit(); task.delay(order.id); close()` would be rolled back. So the sender calls `defer_task` instead, and
+`sessions` runs the collected writers.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ def is_deferring_tasks() -> bool:
 
 
 def defer_task(writer: Writer) -> bool:
-    """Keep a task for the COMMIT. Return False if the caller is not inside of `deferring_tasks`, and must write it itself."""
+    """Keep a task for the COMMIT. Return False outside of `deferring_tasks`, where the caller must write it itself."""
     if (deferred := _DEFERRED.get()) is None:
         return False
     with deferred.lock:

@@ -1,4 +1,8 @@
-"""`once` in an eager task of Celery, which has no receipt. Its value is kept, so a test would not notice a change."""
+"""Checks the return value of a function of `once` in an eager task of Celery, as tests run them.
+
+A worker stores that value in a receipt, and can convert or refuse it. An eager task has no receipt, and just gets the
+original. So that a test still shows the difference, this module warns about it.
+"""
 
 from __future__ import annotations
 
@@ -42,6 +46,7 @@ def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) 
 
 
 def _eager_request() -> object:
+    """Return Celery's request of the running task if that is eager and not `exactly_once`, and otherwise None."""
     if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
         return None
     return task.request if task.request.is_eager and not getattr(task, "exactly_once", False) else None

@@ -1,4 +1,8 @@
-"""Name a function in a receipt, and tell whether the application still has it."""
+"""Gives a function a name that can be stored, and tells whether the application still has a function of that name.
+
+When `once` or `first_time` is called without a key, the function's name is stored beside its receipt. `notes` uses it
+in a later attempt to tell a function that a deploy has renamed from a second function of the same task.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,10 @@ def still_exists(identity: str) -> bool:
 
 
 def _name_of(code: CodeType) -> str:
-    """The lambdas of one function share a name, and a deploy moves their lines. So they go by the names they use."""
+    """Return a function's qualified name, and for a lambda also the names that it uses.
+
+    The lambdas of one function share a name, and their lines would not do, because a deploy moves them.
+    """
     used = (*code.co_names, *code.co_freevars) if code.co_name == "<lambda>" else ()
     return " ".join((code.co_qualname, *used))
 

@@ -1,7 +1,10 @@
-"""A connection of SQLAlchemy whose transaction the application's code cannot end.
+"""Keeps the function that `once` runs from ending its transaction on a connection of SQLAlchemy.
 
-Its COMMIT only sets a savepoint, and its ROLLBACK returns to that. This happens below the session, so `commit()`,
-`rollback()` and `close()` do everything else as usual: they flush, expire instances, and call listeners.
+The function's rows must commit together with its receipt, the row by which a later attempt skips it. But application
+code often calls `commit()` itself. So while it runs, a COMMIT only sets a savepoint, and a ROLLBACK returns to that.
+
+This happens below the session, so `commit()`, `rollback()` and `close()` do everything else as usual: they flush,
+expire instances, and call listeners.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ def errno_of(error: BaseException | None) -> int | None:
 
 
 class CommitGuard:
-    """With `had_autocommit`, the application expects that a rollback undoes nothing."""
+    """Guards one connection. With `had_autocommit`, the application expects that a rollback undoes nothing."""
 
     def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
         self.connection = connection
@@ -55,7 +58,10 @@ class CommitGuard:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Both objects that this changes only last until the connection returns to its pool."""
+        """Replace `commit`, `rollback` and `close` on the Connection, and on its pooled connection, for a block.
+
+        Both objects only last until the connection returns to its pool, so the listeners need not be removed.
+        """
         connection = self.connection
         methods = {
             "commit": self._commit,
@@ -87,7 +93,7 @@ class CommitGuard:
             WRITING_TRANSACTIONS.discard(root)
 
     def require_intact(self) -> None:
-        """SQLAlchemy would go on in a new transaction or on a new connection, which has no receipt."""
+        """Raise RuntimeError if the transaction is lost. SQLAlchemy would go on in a new one, which has no receipt."""
         if self.is_broken:
             raise logged_error(
                 f"once: the function has lost its transaction, so none of its rows are written; {ADVICE_IF_BROKEN}"
@@ -110,6 +116,7 @@ class CommitGuard:
             self._pooled.dbapi_connection.rollback()
 
     def _check_statement(self, _connection: object, _cursor: object, sql: str, values: Any, *_: object) -> Any:
+        """Replace a BEGIN, COMMIT or ROLLBACK that is sent as SQL text, and refuse statements in a lost transaction."""
         if self.connection not in _GUARDS or sql.startswith("ROLLBACK TO "):
             return sql, values
         self.require_intact()

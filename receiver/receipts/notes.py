@@ -1,4 +1,7 @@
-"""What a receipt notes about its call, so that a later attempt can tell whether it makes the same one.
+"""The note that is stored beside a receipt, so that a later attempt can tell whether it makes the same call.
+
+A receipt is the row by which `once` and `first_time` know that a call has committed. Its note is a second row, with the
+digest of the call's content and, for a call without a key, the name of the function.
 
 A task has one receipt without a key, whichever function takes it, because a deploy can rename or replace the function.
 But a helper that records a failure must not take it from the work that has failed. So the receipt notes its function,
@@ -18,15 +21,16 @@ from receiver.receipts.functions import still_exists
 from receiver.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "
-"""Begins the key that a call without one gets if another function has its receipt. No user's key begins like this."""
+"""Begins the key that a call without a key gets if another function has its receipt. No user's key begins like this."""
 
 
 class Note(NamedTuple):
-    """It is stored as a JSON object with these members, so they may only grow."""
+    """A note. It is stored as a JSON object with these members, so none may be renamed or removed."""
 
     function: str | None = None
     """The function that was called without a key."""
     follows_failure: bool | None = None
+    """Whether the call was made in an `except` block, or after another function had been rolled back."""
     content: str | None = None
     """The digest of the call's `content`."""
 
@@ -46,7 +50,7 @@ class Note(NamedTuple):
         return None not in {self.function, stored.function} and self.function != stored.function
 
     def separate_key(self, stored: Note, *, is_retry: bool) -> str | None:
-        """Return a key for this call if the stored note is that of other work, or None if they share the receipt."""
+        """Return a key for this call's own receipt if the stored note is that of other work, or else None."""
         if not self.is_of_other_function(stored):
             return None
         if self.follows_failure or stored.follows_failure or (is_retry and still_exists(str(stored.function))):

@@ -1,4 +1,6 @@
-"""Whether a session of SQLAlchemy has work that a COMMIT would disturb.
+"""Tells whether a session of SQLAlchemy has uncommitted work, or a result that it is still reading.
+
+`once` must end the session's transaction before it begins its own. It may only do so if that disturbs nothing.
 
 A session also begins a transaction to read, and neither it nor MySQL tells whether that has written since. So importing
 this module starts to watch the statements of all engines.

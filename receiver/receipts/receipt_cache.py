@@ -1,8 +1,11 @@
-"""A run's copy of the receipts that other attempts have left, so that skipping a step needs no round trip.
+"""A local cache of the receipts that earlier attempts of a task have left, so that skipping a step needs no query.
 
-It also remembers which of them the run has used. Otherwise, a key that a task uses twice would be an error in the first
-attempt, and be skipped in silence in the second. It is a temporary SQLite database, whose memory is bounded for any
-number of steps: what exceeds its cache goes to a file without a name.
+A step is a call of `once` with a key, and its receipt is the row in MySQL that proves that it has committed. When an
+attempt finds its first committed step, it copies the receipts of the others here.
+
+The cache also remembers which receipts this attempt has used. Otherwise, a key that a task uses twice would be an error
+in the first attempt, and be skipped in silence in the second. It is a temporary SQLite database, whose memory is
+bounded for any number of steps: what exceeds SQLite's own cache goes to a file without a name.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ _CACHE_KIB: Final = 16 * 1024
 
 
 class ReceiptCache:
-    """Safe in any thread. It costs nothing until the first duplicate."""
+    """The cache of one attempt. It is safe in any thread, and costs nothing until the first step is skipped."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -27,7 +30,7 @@ class ReceiptCache:
         self._needs_copy = True
 
     def load(self, pages: Iterable[list[tuple[str, str]]]) -> None:
-        """Copy these steps with their values. They are not even read if another call has done so, or is doing so."""
+        """Copy pages of steps with their values. They are not even read if another call has begun to do so."""
         with self._lock:
             database = self._open_database()
             if not self._needs_copy:
@@ -55,7 +58,7 @@ class ReceiptCache:
             return self._open_database().execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1
 
     def _open_database(self) -> sqlite3.Connection:
-        """Call this with the lock."""
+        """Return the database, and create it at the first call. The caller must hold the lock."""
         import sqlite3  # most workers never skip a step
 
         if self._database is None:

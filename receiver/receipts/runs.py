@@ -1,7 +1,11 @@
-"""To which history the receipts of the running task belong.
+"""`Run`, the state that all calls of `once` and `first_time` share during one attempt of a task.
 
-A history is named by the operation key of its first task. An operator's retry keeps that key, and so does a task that
-is submitted again because Orbit has lost it. An id of Celery would not do, because an application can use it again.
+It says under which name their receipts are stored, and when the attempt must stop instead of committing more. A receipt
+is the row by which a later attempt knows that a call has committed.
+
+Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
+idempotency key) of its first task. An operator's retry keeps that key, and so does a task that is submitted again
+because Orbit has lost it. An id of Celery would not do, because an application can use it again.
 """
 
 from __future__ import annotations
@@ -58,7 +62,8 @@ class Run:
         self.celery_id: str | None = None
         self.receipt_cache = ReceiptCache()
         self.is_retry = self.context.retry_of is not None
-        """Whether the task or an operator has asked for this run, which a crash or a deploy has not."""
+        """Whether the task or an operator has asked for a retry. It is false for a new attempt after a crash or a
+        deploy."""
         self.is_wholly_in_once = False
         """Whether the task is known to be wholly inside `once`, so that it calls no other function without a key."""
         self.places_without_key: dict[str, object] = {}
@@ -68,7 +73,7 @@ class Run:
 
     @cached_property
     def scope(self) -> str:
-        """Tells apart the tasks that have the same key, as those of two applications can. It may never change."""
+        """Tells apart tasks with the same key, as of two applications. It is stored, so it may never change."""
         payload_sha256 = hashlib.sha256(strict.canonical(self.attempt.payload)).hexdigest()
         return f"{self.attempt.handler.capability.handler} {payload_sha256}"
 
@@ -112,7 +117,11 @@ class Run:
             raise Conflict(message)
 
     def check_before_call(self, *, is_step: bool) -> None:
-        """Record and raise the stop, if the attempt may begin no further call."""
+        """Raise the exception that stops the attempt, and record it there, if no further call may begin.
+
+        While its worker drains, as in a deploy, an idempotent task stops between two steps, and goes on in another
+        worker.
+        """
         self.attempt.can_stop_anywhere |= is_step and self.is_idempotent
         self.check_before_commit()
         should_hand_over = (
@@ -122,14 +131,17 @@ class Run:
             raise self.attempt.record_stop(GaveWay)
 
     def check_before_commit(self) -> None:
-        """Record and raise the stop, if the attempt may commit nothing more. During a deploy, a running call may."""
+        """Raise the exception that stops the attempt, and record it there, if nothing more may be committed.
+
+        A drain is no reason: a call that is already running may still commit.
+        """
         if (stop := self.reason_to_stop()) is not None:
             raise self.attempt.record_stop(stop)
         if self.attempt.transactions.is_aborted:
             raise Stopped  # the task has failed in another thread, and keeps that outcome
 
     def reason_to_stop(self) -> type[BaseException] | None:
-        """Return the exception that ends the attempt. Nothing else can stop a thread."""
+        """Return the class of the exception that must end the attempt, if any. Only an exception can stop a thread."""
         if self.attempt.stop not in {None, GaveWay}:
             return self.attempt.stop
         if self.context.cancelled.reason is StopReason.CANCEL_REQUESTED:
@@ -156,7 +168,7 @@ def current_run(used_by: str = "once") -> Run | None:
     if attempt not in RUNNING:
         raise logged_error(AFTER_END_MESSAGE.format(used_by))
     if Run not in attempt.state:
-        if attempt.handler.capability.payload_version == CELERY:  # an announcement, which only runs hooks
+        if attempt.handler.capability.payload_version == CELERY:  # a task that only runs Celery's hooks
             raise logged_error(IN_HOOK_MESSAGE.format(used_by))
         attempt.state.setdefault(Run, Run(attempt))
     run: Run = attempt.state[Run]

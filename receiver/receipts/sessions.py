@@ -1,4 +1,8 @@
-"""The transaction of `once` on an engine of SQLAlchemy.
+"""The transaction in which `once(session=...)` runs a function and stores its receipt, on an engine of SQLAlchemy.
+
+It takes a connection from the application's pool, and begins the real transaction on it. While the function runs,
+`binding` makes its sessions use that connection, and `guarded` turns their commits into savepoints. A receipt is the
+row that commits with the function's rows, so that a later attempt skips the function.
 
 With an async engine, this code runs in SQLAlchemy's greenlet, where each statement awaits. It is safe to cancel:
 SQLAlchemy discards a connection whose statement was interrupted, and the receipt settles an interrupted COMMIT.
@@ -42,7 +46,10 @@ _standard_log: Final = getLogger("receiver.once")
 
 
 class SessionTransaction:
-    """A `Transaction`. `passed` is the session that the function's caller has given it, or None."""
+    """Implements `receiver.receipts.transaction.Transaction`.
+
+    `passed` is the session that the function's caller has given it, or None.
+    """
 
     wants_rollback = False
     advice_if_open = (
@@ -55,6 +62,7 @@ class SessionTransaction:
         self._source, self._passed_session = source, passed
         self._owns_session = passed is None and not source.is_scoped
         self._session_argument = passed
+        """The session that the function gets. It can be async, while `_session` is always the blocking one."""
         self._connection: Connection | None = None
         self._binding: Binding | None = None
         self._had_autocommit = False
@@ -63,7 +71,10 @@ class SessionTransaction:
 
     @property
     def is_open(self) -> bool:
-        """A scoped session that has only read does not count, because `begin` can end its transaction."""
+        """Whether the caller has a transaction. That of a scoped session that has only read does not count.
+
+        `begin` can end such a transaction without harm.
+        """
         if self._passed_session is not None:
             return True
         return self._source.is_scoped and pending_work.has_work(self._session, self._bind.engine)
@@ -83,7 +94,7 @@ class SessionTransaction:
         return guarded.errno_of(error)
 
     def is_outage(self, error: Exception) -> bool:
-        """Not every driver has a number for a lost connection."""
+        """Whether the server takes no writes now. Not every driver has an error number for a lost connection."""
         return isinstance(error, DBAPIError) and (
             error.connection_invalidated or outages.is_outage(error.orig or error)
         )
@@ -152,7 +163,7 @@ class SessionTransaction:
             write(self._connection)
 
     def commit(self) -> None:
-        """After any error, the outcome is unknown."""
+        """Send the COMMIT. After any error, the outcome is unknown."""
         assert self._connection is not None
         try:
             (self._connection.get_transaction() or self._connection.begin()).commit()
@@ -162,10 +173,10 @@ class SessionTransaction:
         self._binding = None
 
     def run_commit_hooks(self) -> None:
-        """The session has called its listeners in its own `commit()`."""
+        """Do nothing, because the session has called its listeners in its own `commit()`."""
 
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """Also return the connection to its pool. A repeated call gets its session anew."""
+        """Roll back, and return the connection to its pool. A repeated call gets its session anew."""
         connection, self._connection = self._connection, None
         binding, self._binding = self._binding, None
         try:
@@ -180,7 +191,7 @@ class SessionTransaction:
 
     @contextmanager
     def separate_connection(self) -> Iterator[Transaction]:
-        """Our own connection is back in the pool by now, so a pool of one is enough."""
+        """Yield another connection. Our own is back in the pool by now, so a pool of one is enough."""
         other = SessionTransaction(self._source)
         try:
             other.begin()
@@ -204,7 +215,7 @@ class SessionTransaction:
 
     @property
     def _has_mysql_engine(self) -> bool:
-        """A test may have SQLite instead, or a connection whose transaction it rolls back."""
+        """Whether the session has an Engine for MySQL. A test may have SQLite, or a connection that it rolls back."""
         return isinstance(self._bind, Engine) and self._bind.dialect.name == "mysql"
 
     def _outer_binding(self) -> Binding | None:
@@ -213,7 +224,10 @@ class SessionTransaction:
 
     @contextmanager
     def _in_session(self, *, is_nested: bool) -> Iterator[None]:
-        """Use the session's own transaction, which the function's `commit()` can end, and so its savepoint."""
+        """Run a block without a receipt in the session's own transaction, or in a savepoint of the caller's.
+
+        The function's `commit()` can end that transaction, and so the savepoint.
+        """
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
         # Whoever has begun a transaction with work in it also ends it.
@@ -237,6 +251,7 @@ class SessionTransaction:
             raise
 
     def _release(self, connection: Connection, *, is_unfinished: bool, discard: bool) -> None:
+        """Roll back and return a connection to its pool. With `discard`, or after any error, close it for good."""
         is_clean = False
         try:
             with suppress(SQLAlchemyError):
@@ -265,13 +280,13 @@ class SessionTransaction:
 
 @lru_cache(256)
 def _statement(sql: str, database: str | None) -> TextClause:
-    """Receipts stay in the engine's database, even if the task changes to a tenant's."""
+    """Convert our SQL for SQLAlchemy. Receipts stay in the engine's database, even if the task uses a tenant's."""
     return text(qualify_tables(to_named_style(sql), database.replace(":", r"\:")) if database else to_named_style(sql))
 
 
 @lru_cache(256)
 def _warn_if_other_database(session_database: str | None, receiver_database: str | None) -> None:
-    """This is no error, because the receipts still commit with their rows, and a proxy can rename a database."""
+    """Only warn, because the receipts still commit with their rows, and a proxy can rename a database."""
     if session_database and receiver_database and session_database.lower() != receiver_database.lower():
         _standard_log.warning(
             "once writes its receipts into the database %r, but retention only removes those in the receiver's, %r",

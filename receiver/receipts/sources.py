@@ -1,4 +1,8 @@
-"""The argument `session` of `once`: where a call gets its session, and how that reaches the function."""
+"""Handles the argument `session` of `once`, which is the application's factory of SQLAlchemy sessions.
+
+With a `scoped_session`, the function finds its session by itself. With a `sessionmaker` or an `async_sessionmaker`,
+`once` creates the session, and passes it to the function's parameter `session`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ _PARAMETER_NAME: Final = "session"
 
 
 class SessionSource:
-    """Raises TypeError if the factory does not suit the function."""
+    """A session factory, and how its sessions reach one function. Raises TypeError if the two do not fit together."""
 
     def __init__(self, factory: object, function: Callable[..., Any]) -> None:
         if not isinstance(factory, scoped_session | sessionmaker | async_sessionmaker):
@@ -34,6 +38,7 @@ class SessionSource:
         self.signature: inspect.Signature | None = None
         """What callers pass, if that differs from what the function takes."""
         self._position: int | None = None
+        """The index of the parameter `session`, if it can be passed by position."""
         if not self.is_scoped:
             self._find_parameter(function)
 

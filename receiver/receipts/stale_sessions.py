@@ -1,4 +1,9 @@
-"""End the MySQL session of an earlier attempt that still holds a receipt."""
+"""Kills the MySQL session of an earlier attempt of a task that still locks a receipt of `once`.
+
+A receipt is the row that `once` inserts at the start of its transaction. If the worker's host goes silent, MySQL keeps
+that transaction open for hours, and the next attempt's INSERT waits for it. `call.py` calls this when such a wait has
+timed out. A time limit on the session would not do, because it would also end a function that is only slow.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +22,12 @@ _standard_log: Final = getLogger("receiver.once")
 
 
 def kill_stale_session(transaction: Transaction, row: Mapping[str, Any], function_name: str) -> None:
-    """End the session that holds this row's receipt. MySQL would wait hours for a host that has gone silent.
+    """Kill the session that has inserted this row's receipt, but has not committed it.
 
-    A time limit on that session would also end a function that is only slow. Two runs of a history can both be
-    alive, so only the later one does this; an id begins with its time. The next INSERT tells how it has ended.
+    The next INSERT tells how its transaction has ended.
+
+    Two attempts can both be alive, so only the later one kills the other. Their ids begin with the time, and so sort by
+    it.
     """
     try:
         with transaction.separate_connection() as other:
@@ -45,7 +52,7 @@ def kill_stale_session(transaction: Transaction, row: Mapping[str, Any], functio
 
 
 def _read_receipt(isolation_level: str, other: Transaction, row: Mapping[str, Any]) -> receipts.Receipt | None:
-    """The transaction stays open, so that a proxy keeps the next statements on the same server."""
+    """Read the receipt in a new transaction, which stays open so that a proxy does not switch servers."""
     for statement in ("ROLLBACK", f"SET TRANSACTION ISOLATION LEVEL {isolation_level}", "START TRANSACTION"):
         other.execute(statement, {})
     rows = other.fetch(receipts.READ, row)

@@ -1,4 +1,8 @@
-"""What `once` needs of a transaction. `atomic` has Django's, and `sessions` has SQLAlchemy's."""
+"""The interface through which `once` controls a transaction, whichever database library the application uses.
+
+`call.py` begins the transaction, inserts a receipt (the row that proves that the function has committed), calls the
+user's function, and commits. `atomic` implements this interface for Django, and `sessions` for SQLAlchemy.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +14,13 @@ if TYPE_CHECKING:
 
 
 class Transaction(Protocol):
-    """It can begin again after it has ended. The methods raise the errors of its framework."""
+    """A transaction that can begin again after it has ended. The methods raise the errors of Django or SQLAlchemy."""
 
     wants_rollback: bool
     """Whether the function has asked to roll back the whole transaction."""
     advice_if_open: str
     advice_if_broken: str
-    """The advice for `is_open` and for `is_broken`."""
+    """What the error message tells the user to do if `is_open`, or `is_broken`, is true."""
     sleep_on_loop: Callable[[float], None] | None
     """How to wait if the caller is on an event loop, whose thread must not block."""
 
@@ -60,13 +64,13 @@ class Transaction(Protocol):
         """Write the tasks that wait for the COMMIT."""
 
     def commit(self) -> None:
-        """After any error, the outcome is unknown."""
+        """Send the COMMIT. After any error, the outcome is unknown."""
 
     def run_commit_hooks(self) -> None:
-        """Call what waits for a confirmed COMMIT."""
+        """Run the application's callbacks that wait for a confirmed COMMIT."""
 
     def roll_back(self, *, reconnect: bool = False) -> None:
         """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
 
     def separate_connection(self) -> AbstractContextManager[Transaction]:
-        """Return a connection that is closed afterwards, so that its settings can be changed."""
+        """Provide another connection. It is closed afterwards, so its settings may be changed."""

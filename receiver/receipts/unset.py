@@ -1,4 +1,6 @@
-"""Which fields of the Pydantic models in a value were never set. No I/O.
+"""Records which fields of the Pydantic models in a return value of `once` were never set. No I/O.
+
+`values` stores this beside the value, and applies it when it reads the value back.
 
 A model that is read from its whole JSON takes every field as set, so `exclude_unset` would keep the defaults. JSON
 without those fields would not do, because a default can be another one in the next attempt.
@@ -12,7 +14,7 @@ from orbit.protocol.json.hints import is_model
 from receiver.receipts.comparison import parts_of
 
 Tree: TypeAlias = dict[str, Any]
-"""The names of a model's unset fields under `_OWN_FIELDS`, and the tree of each part that has any under that part's step."""
+"""The names of a model's unset fields under `_OWN_FIELDS`, and a subtree for each part that has any, under its path."""
 _OWN_FIELDS: Final = ""
 
 
@@ -32,7 +34,7 @@ def unset_fields(original: Any, loaded: Any) -> Tree:
 
 
 def mark_unset(value: Any, tree: Tree) -> None:
-    """Mark those fields as unset again."""
+    """Mark the fields in `tree` as unset again, in a value that has been read back."""
     if is_model(type(value)):
         value.model_fields_set.difference_update(tree.get(_OWN_FIELDS, ()))
     for path, part in _parts_by_path(value).items():
@@ -41,6 +43,7 @@ def mark_unset(value: Any, tree: Tree) -> None:
 
 
 def _parts_by_path(value: object) -> dict[str, Any]:
+    """Return the fields, items or entries of a value, each under a path such as `.name` or `.0`."""
     if isinstance(value, set | frozenset):
         return {}  # its order differs between processes
     return {f".{key}": part for key, part in parts_of(value).items()}

@@ -1,4 +1,7 @@
-"""How the keys and the return values of `once` are stored. No I/O. Receipts have these forms, so they may only grow.
+"""Serializes the keys and the return values of `once`. No I/O.
+
+They are stored in a receipt, the row from which a later attempt of the task gets the value instead of calling the
+function. Later releases read old receipts, so forms may be added, but never changed.
 
 A value is JSON in ASCII, in which a list begins with a tag. `dump` takes the first of these that gives the value back:
 
@@ -39,7 +42,7 @@ from receiver.receipts.comparison import as_base, changes, is_record, parts_of
 from receiver.receipts.unset import mark_unset, unset_fields
 
 VALUE_BYTES: Final = 1024 * 1024
-"""Of a value's JSON in UTF-8. Its stored form escapes that, and can be several times as long."""
+"""The largest size of a value's JSON in UTF-8. Its stored form escapes that, and can be several times as long."""
 
 _PYDANTIC_MASK: Final = "**********"
 """What Pydantic writes for a secret."""
@@ -57,6 +60,7 @@ _CODECS: Final[dict[type, tuple[Callable[[Any], object], Callable[[Any], object]
     time: (time.isoformat, time.fromisoformat),
     timedelta: (lambda value: value // _MICROSECOND, lambda count: count * _MICROSECOND),
 }
+"""The functions that encode and decode each plain type that JSON lacks."""
 _DECODERS: Final = {cls.__name__: decode for cls, (_, decode) in _CODECS.items()}
 
 
@@ -153,7 +157,7 @@ class _Reader:
         return {cls.__qualname__: cls for cls in classes_in(result_type(self._function))}
 
     def read(self, form: Any) -> Any:
-        """Raises Unreadable."""
+        """Return the value of a parsed form. Raises Unreadable."""
         match form:
             case ["lost", why]:
                 raise Unreadable(why)
@@ -200,6 +204,7 @@ class _Reader:
 
 
 def _serialize(value: object, reader: _Reader) -> Stored:
+    """Return the stored form of a value, without encryption. Raises ValueError."""
     with suppress(TypeError, RecursionError):
         form = _tag(value, _refuse)
         if not _fits_size_limit(_compact_json(form, ensure_ascii=False)):
@@ -210,7 +215,10 @@ def _serialize(value: object, reader: _Reader) -> Stored:
 
 
 def _serialize_complex(value: object, reader: _Reader) -> Stored:
-    """Store a value that is not plain, or else why it is lost. Raises ValueError."""
+    """Store a value that is not plain in the first form that gives it back, or else store why it is lost.
+
+    Raises ValueError.
+    """
     forms = _candidate_forms(value, reader)
     if reader.returns_nothing:
         raise ValueError(_UNREADABLE)
@@ -264,7 +272,10 @@ def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | 
 
 
 def _tag(value: Any, tag_other: Callable[[Any], object]) -> object:
-    """`tag_other` tags what is not plain. A subclass of dict, list, str or int, such as Counter, becomes its base."""
+    """Return the tagged form of a value. `tag_other` is called for each part that is not plain.
+
+    A subclass of dict, list, str or int, such as Counter, becomes its base.
+    """
     cls = type(value)
     if value is None or isinstance(value, str | int | float):
         return value
@@ -284,7 +295,7 @@ def _refuse(value: object) -> object:
 
 
 def _tag_complex(value: Any, reader: _Reader) -> object:
-    """Tag a member that is not plain by itself, so that it changes no other."""
+    """Tag one part that is not plain, such as an enum or a record, so that the other parts keep their exact types."""
     cls = type(value)
     if isinstance(value, Enum):
         return ["enum", cls.__module__, cls.__qualname__, value.name]
