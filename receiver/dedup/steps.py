@@ -67,12 +67,14 @@ class Step:
             run.check_before_commit()
             return True
         rows = connection.fetch(receipts.READ_LOCKING, row | {"note_step": receipts.note_step_of(step)})
-        found = {found_step: (attempt_id, value) for found_step, attempt_id, value in rows}
-        stored = Note.parse(found.get(receipts.note_step_of(step), (None, None))[1])
-        is_own = found[step][0] == run.context.attempt_id
-        if own_key := note.separate_key(stored, is_retry=run.is_retry and not is_own):
-            return self._insert(run, connection, own_key, Note(content=note.content))
-        if is_own or not run.receipt_cache.mark_used(step):
+        attempt_by_step = {row_step: attempt_id for row_step, attempt_id, _ in rows}
+        value_by_step = {row_step: value for row_step, _, value in rows}
+        stored = Note.parse(value_by_step.get(receipts.note_step_of(step)))
+        is_from_this_attempt = attempt_by_step[step] == run.context.attempt_id
+        # Without a key, the receipt can belong to another function. This one then gets a receipt of its own.
+        if separate_key := note.separate_key(stored, is_retry=run.is_retry and not is_from_this_attempt):
+            return self._insert(run, connection, separate_key, Note(content=note.content))
+        if is_from_this_attempt or not run.receipt_cache.mark_used(step):
             raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"

@@ -44,20 +44,29 @@ def install_unawaited_hook() -> None:
     hooks: Any = warnings
     warn = hooks._warn_unawaited_coroutine  # noqa: SLF001
 
-    def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
+    def on_unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
+        # A transaction among the coroutine's arguments is the surest sign of which call has created it.
         arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
-        given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
-        call = given[0] if given else _call_by_coroutine_id.get(id(coroutine), CURRENT_CALL.get())
-        harmless = coroutine.__qualname__ in _HARMLESS
-        if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
+        calls_in_arguments = [
+            call_of(argument) for argument in arguments if issubclass(type(argument), Transaction | SyncTransaction)
+        ]
+        if calls_in_arguments:
+            call: CallScope | None = calls_in_arguments[0]
+        else:
+            call = _call_by_coroutine_id.get(id(coroutine), CURRENT_CALL.get())
+        if call is None:
+            warn(coroutine)
+            return
+        is_harmless = coroutine.__qualname__ in _HARMLESS and not call.misplaced
+        if is_harmless or (call.dbapi.ended and not calls_in_arguments):
             warn(coroutine)
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
-        elif call.succeeded:
+        elif call.succeeded:  # it is too late to fail the event
             code = coroutine.cr_code
             call.report(Mistake(MistakeKind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
 
-    hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
+    hooks._warn_unawaited_coroutine = on_unawaited  # noqa: SLF001
 
 
 def collect_unawaited_coroutines(call: CallScope) -> None:
@@ -66,37 +75,42 @@ def collect_unawaited_coroutines(call: CallScope) -> None:
     A collection can take long, so it only runs if there is a suspect: an unstarted coroutine that could use the call's
     transaction. After a usual handler, nothing else refers to the transaction, and even that search is skipped.
     """
-    if (
-        call.dbapi.failure is None
-        and (held := call.ids_referenced_elsewhere())
-        and (suspects := _find_suspects(call, held))
-    ):
-        _call_by_coroutine_id.update(dict.fromkeys(suspects, call))
-        try:
-            Context().run(gc.collect)  # outside of any call, which would be blamed for the garbage of others
-        finally:
-            for coroutine_id in suspects:
-                _call_by_coroutine_id.pop(coroutine_id, None)
+    if call.dbapi.failure is not None:
+        return
+    held_ids = call.ids_referenced_elsewhere()
+    if not held_ids:
+        return
+    suspect_ids = _find_suspects(call, held_ids)
+    if not suspect_ids:
+        return
+    _call_by_coroutine_id.update(dict.fromkeys(suspect_ids, call))
+    try:
+        Context().run(gc.collect)  # outside of any call, which would be blamed for the garbage of others
+    finally:
+        for coroutine_id in suspect_ids:
+            _call_by_coroutine_id.pop(coroutine_id, None)
 
 
 def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
     """Return the ids of the unstarted coroutines that refer to an object in `held_ids`, or share a frame with one."""
+    # The oldest generation is large. The call's objects can only be in it if a collection has moved them there.
     generations = (0, 1) if count_gc_promotions() == call.gc_promotions_at_start else (0, 1, 2)
     unstarted = {
-        id(one): one
-        for one in list(_iter_gc_objects(CoroutineType, generations))
-        if getcoroutinestate(one) == CORO_CREATED and one.__qualname__ not in _HARMLESS
+        id(coroutine): coroutine
+        for coroutine in list(_iter_gc_objects(CoroutineType, generations))
+        if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ not in _HARMLESS
     }
     if unstarted:
-        for task in asyncio.all_tasks():
+        for task in asyncio.all_tasks():  # a task will still start its coroutine
             unstarted.pop(id(task.get_coro()), None)
     if not unstarted:
         return set()
-    found = {key for key, one in unstarted.items() if held_ids & _referenced_ids(one)}
+    suspect_ids = {id(coroutine) for coroutine in unstarted.values() if held_ids & _referenced_ids(coroutine)}
     for frame in list(_iter_gc_objects(FrameType, generations)):
-        if not held_ids.isdisjoint(map(id, gc.get_referents(frame))):  # only a finished frame shows its variables here
-            found |= unstarted.keys() & _referenced_ids(frame)
-    return found
+        variable_ids = map(id, gc.get_referents(frame))  # only a finished frame shows its variables here
+        if not held_ids.isdisjoint(variable_ids):
+            suspect_ids |= unstarted.keys() & _referenced_ids(frame)
+    return suspect_ids
 
 
 def _iter_gc_objects(cls: type, generations: Sequence[int]) -> Iterator[Any]:
@@ -108,12 +122,20 @@ def _iter_gc_objects(cls: type, generations: Sequence[int]) -> Iterator[Any]:
     tuple.
     """
     objects: list[Any] = []
-    # A loop would be Python code, so lazy iterators do the steps. `extend` returns None, which `filter` drops.
-    fill: Iterator[Any] = filter(None, map(objects.extend, map(gc.get_objects, generations)))
-    choose = compress(objects, map(is_, map(type, objects), repeat(cls)))
-    # The list also contains itself. Unless it is cleared, that cycle keeps every object alive until a collection.
-    clear: Iterator[Any] = iter(objects.clear, None)
-    return chain(fill, choose, clear)  # the first and the last step yield nothing
+
+    # Step 1 fills `objects`, and yields nothing: `extend` returns None, which `filter` drops.
+    objects_by_generation = map(gc.get_objects, generations)
+    fill_list: Iterator[Any] = filter(None, map(objects.extend, objects_by_generation))
+
+    # Step 2 yields the objects whose type is `cls`.
+    has_wanted_type = map(is_, map(type, objects), repeat(cls))
+    select_instances = compress(objects, has_wanted_type)
+
+    # Step 3 empties `objects`, and yields nothing. The list also contains itself. Unless it is cleared, that cycle
+    # keeps every object alive until a collection.
+    clear_list: Iterator[Any] = iter(objects.clear, None)
+
+    return chain(fill_list, select_instances, clear_list)
 
 
 def _referenced_ids(holder: object) -> set[int]:

@@ -13,7 +13,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from functools import cache, wraps
-from itertools import takewhile
 from threading import Thread
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
@@ -53,9 +52,14 @@ class BackgroundWork:
 
 def stack_lines(innermost: FrameType | None) -> list[str]:
     """Return a stack as `file:number`, outermost call first, without the code that runs the event loop."""
-    stack = () if innermost is None else walk_stack(innermost)
-    inside = takewhile(lambda one: one[0].f_globals.get("__name__") != "asyncio.events", stack)
-    return [f"{frame.f_code.co_filename}:{number}" for frame, number in inside][::-1]
+    if innermost is None:
+        return []
+    lines = []
+    for frame, number in walk_stack(innermost):
+        if frame.f_globals.get("__name__") == "asyncio.events":
+            break
+        lines.append(f"{frame.f_code.co_filename}:{number}")
+    return lines[::-1]
 
 
 @cache

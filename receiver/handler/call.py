@@ -148,13 +148,16 @@ class Handler:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
-            call.strict, call.moved = isinstance(self._target, Router), moved
-            call.dbapi.on_late, call.dbapi.undoable = partial(report_late_write, call, function), undoable
+            call.strict = isinstance(self._target, Router)
+            call.moved = moved
+            call.dbapi.on_late = partial(report_late_write, call, function)
+            call.dbapi.undoable = undoable
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
+            # Repeat the call with that function on the event loop instead of in a thread, or the reverse.
             await call.dbapi.undo()
-            moved.update([call.misplaced])
+            moved[call.misplaced.function] = call.misplaced.awaitable_error
         database_failure = transaction.failure
         if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
             raise database_failure
@@ -225,7 +228,8 @@ async def _run_in_own_task(
     call.task = asyncio.create_task(run(), name="receiver-handler", context=call.context)
     try:
         raised = await call.task
-        if returned := raised is None:
+        returned = raised is None
+        if returned:
             collect_unawaited_coroutines(call)
     except asyncio.CancelledError as cancelled:
         raised = cancelled
@@ -234,7 +238,11 @@ async def _run_in_own_task(
         try:
             recorded_failure = await call.end(returned=returned)
         finally:
-            waiting.append(call) if call.outcome_callbacks else call.close()
+            if call.outcome_callbacks:
+                waiting.append(call)
+            else:
+                call.close()
+    # Only pass on a cancellation of the caller. Any other CancelledError is a failure of the function.
     if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancellations_before:
         raise raised
     return raised, recorded_failure
@@ -245,7 +253,8 @@ def _to_handler_failed(function: UserFunction, event: Event, failure: BaseExcept
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig
-    errno, reason = None, next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
+    errno = None
+    reason = next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
     if type(cause) in {NotAllowed, NoRoute, NotDerivable}:
         reason = str(cause)
     elif type(cause) is StatementFailed:

@@ -144,7 +144,8 @@ class GuardedConnection(PoolProxiedConnection):
             if sent is not None:
                 result, savepoint = sent
                 if savepoint is not None:
-                    OPEN_SAVEPOINTS.set((*(outer for outer in OPEN_SAVEPOINTS.get() if not outer.released), savepoint))
+                    still_open = [outer for outer in OPEN_SAVEPOINTS.get() if not outer.released]
+                    OPEN_SAVEPOINTS.set((*still_open, savepoint))
                 return result
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
@@ -184,7 +185,9 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
-                data = (await self._convert_timestamps(sql) if timestamps.MARK in sql else sql).encode()
+                if timestamps.MARK in sql:
+                    sql = await self._convert_timestamps(sql)
+                data = sql.encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")

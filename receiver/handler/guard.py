@@ -101,7 +101,7 @@ class StatementGuard:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _INTO_FILE.search(code):
             raise NotAllowed("a file cannot be rolled back: write a row instead")
-        keyword = found[1] if (found := _FIRST_WORD.match(code)) else ""
+        keyword = _first_keyword(code)
         if keyword in _ALLOWED or (keyword == "SET" and _sets_user_variables(code)):
             self._track_session_state(sql, code)
             if self._savepoints and _is_write_code(code):
@@ -120,7 +120,9 @@ class StatementGuard:
         if "@" in code:
             quoted = self.quoted_or_comment.pattern
             variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
-            self._variables.update(filter(None, re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)))
+            # A system variable, a string and a comment also match, so that they are skipped. They give an empty name.
+            names = re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)
+            self._variables.update(name for name in names if name)
 
     def _track_savepoint(self, statement: re.Match[str]) -> Savepoint | None:
         """Track a SAVEPOINT, RELEASE or ROLLBACK TO, and return the savepoint if it is new. Raises NotAllowed."""
@@ -157,8 +159,13 @@ def is_write(sql: str) -> bool:
 
 def _is_write_code(code: str) -> bool:
     """Like `is_write`, for SQL in upper case whose strings and comments have been masked."""
-    first = found[1] if (found := _FIRST_WORD.match(code)) else ""
-    return first in _WRITES or (first == "WITH" and _WITH_WRITES.search(code) is not None)
+    keyword = _first_keyword(code)
+    return keyword in _WRITES or (keyword == "WITH" and _WITH_WRITES.search(code) is not None)
+
+
+def _first_keyword(code: str) -> str:
+    match = _FIRST_WORD.match(code)
+    return match[1] if match else ""
 
 
 @cache

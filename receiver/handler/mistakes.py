@@ -76,12 +76,14 @@ class Mistake(NamedTuple):
     @property
     def title(self) -> str:
         """What has happened, and where."""
-        return f"{_TEXTS[self.kind][0]} at {self.line}"
+        title, _ = _TEXTS[self.kind]
+        return f"{title} at {self.line}"
 
     @property
     def advice(self) -> str:
         """What this means for the user's rows, and what to do."""
-        return _TEXTS[self.kind][1]
+        _, advice = _TEXTS[self.kind]
+        return advice
 
 
 class Mistakes:

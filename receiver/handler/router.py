@@ -63,7 +63,7 @@ class Router:
         events. Raises TypeError and ValueError.
         """
         _check_types(types)
-        states = STATES if state is None else [state] if isinstance(state, str) else list(state)
+        states = _states_of(state)
         if not states or not set(states) <= set(STATES):
             raise ValueError(f"state: must be one or more of {', '.join(STATES)}")
 
@@ -154,6 +154,13 @@ def has_batches(handler: object) -> bool:
 def line_of_router(router: Router) -> str:
     """Return the `file:number` at which a router was created."""
     return router._line  # noqa: SLF001 - hidden from users only
+
+
+def _states_of(state: str | Iterable[str] | None) -> Sequence[str]:
+    """Return the states that the argument `state` of `Router.on` stands for."""
+    if state is None:
+        return STATES
+    return [state] if isinstance(state, str) else list(state)
 
 
 def _check_types(types: tuple[object, ...]) -> None:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
-from receiver.handler.transaction import OnlyAsync
+from receiver.handler.transaction import Misplaced, OnlyAsync
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -32,25 +32,33 @@ if TYPE_CHECKING:
 
 async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:
     """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel."""
-    argument, moved = events if function.batch else events[0], function in call.moved
-    in_thread = moved if function.is_async else not moved
-    returned = may_hold_blocking = False
+    argument = events if function.batch else events[0]
+    was_moved = function in call.moved
+    belongs_in_thread = not function.is_async
+    in_thread = not belongs_in_thread if was_moved else belongs_in_thread
+    has_returned = awaitable_may_block = False
     try:
-        result = (
-            await _call_in_thread(function, call, argument) if in_thread else _call_on_loop(function, call, argument)
-        )
-        returned, may_hold_blocking = (
-            True,
-            in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result),
-        )
+        if in_thread:
+            result = await _call_in_thread(function, call, argument)
+        else:
+            result = _call_on_loop(function, call, argument)
+        # The awaitable may have been given the blocking session or connection, which it cannot use on the event loop.
+        awaitable_may_block = in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result)
+        has_returned = True
         # An async function that returns a coroutine has forgotten its `await`.
         while result is not None and functions.is_pending(result):
             result = await result
-        if may_hold_blocking and call.dbapi.failure is not None:
+        if awaitable_may_block and call.dbapi.failure is not None:
             raise call.dbapi.failure  # the awaitable has caught it
     except Exception as error:
-        if not moved and (may_hold_blocking if returned else function.is_async or _needs_event_loop(error)):
-            call.misplaced = function, error if returned else None
+        if was_moved:  # it has now failed in both places
+            is_misplaced = False
+        elif has_returned:
+            is_misplaced = awaitable_may_block
+        else:
+            is_misplaced = function.is_async or _needs_event_loop(error)
+        if is_misplaced:
+            call.misplaced = Misplaced(function, awaitable_error=error if has_returned else None)
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:

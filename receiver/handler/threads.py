@@ -97,7 +97,10 @@ class HandlerThread(Executor):
 
         def on_done(value: Any, error: BaseException | None) -> None:
             if not future.cancelled():
-                future.set_result(value) if error is None else future.set_exception(error)
+                if error is None:
+                    future.set_result(value)
+                else:
+                    future.set_exception(error)
 
         self.keep_alive = True
         self.add(job, on_done)

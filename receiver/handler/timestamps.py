@@ -13,7 +13,7 @@ import re
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit.mysql.statement import Statement
 
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 Tables: TypeAlias = Mapping[str, Mapping[str, str]]
 """Table name -> column name -> data type, all in lower case. The columns are in the table's order."""
-_Part: TypeAlias = tuple[str | None, list[int]]
-"""A part of a statement: the type of the date or time column that it is assigned to, or None, and its word indexes."""
 
 MARK: Final = "/*UTC "
 
@@ -37,6 +35,14 @@ COLUMNS: Final = Statement(
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
 _CLAUSES: Final = frozenset({"select", "set", "update", "from", "on", "where", "having", "order", "union"})
+
+
+class _Part(NamedTuple):
+    """One assignment, inserted value or other clause of a statement."""
+
+    assigned_type: str | None
+    """The type of the date or time column that it is assigned to, if any."""
+    word_indexes: list[int]
 
 
 def add_marker(literal: str, value: datetime) -> str:
@@ -75,13 +81,17 @@ def _marker_types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, s
     in `IF(shipped_at < :at, ...)`. Without an assignment to such a column, it is the nearest one before the marker, or
     else the first one after the marker.
     """
-    columns = _column_types(words, tables)
-    for assigned, part in _split_into_parts(words, columns, _inserted_types(words, tables)):
-        nearest = assigned or next((columns[index] for index in part if columns[index]), None)
-        for index in part:
-            nearest = (assigned if words[index] in {",", "then", "else"} else columns[index]) or nearest
+    column_types = _column_types(words, tables)
+    for part in _split_into_parts(words, column_types, _inserted_types(words, tables)):
+        types_in_part = (column_types[index] for index in part.word_indexes if column_types[index])
+        nearest_type = part.assigned_type or next(types_in_part, None)
+        for index in part.word_indexes:
+            if words[index] in {",", "then", "else"}:  # a comparison is over, and an assigned value follows
+                nearest_type = part.assigned_type or nearest_type
+            else:
+                nearest_type = column_types[index] or nearest_type
             if words[index].startswith(MARK.lower()):
-                yield index, nearest
+                yield index, nearest_type
 
 
 def _possible_aliases(words: Sequence[str], index: int) -> Sequence[str]:
@@ -95,41 +105,48 @@ def _column_types(words: Sequence[str], tables: Tables) -> list[str | None]:
 
     A column name without a table is looked up in the statement's tables, in the order in which they appear.
     """
-    named = [(index, tables[word]) for index, word in enumerate(words) if word in tables]
-    aliases = {word: table for index, table in named for word in _possible_aliases(words, index)}
-    owners, anywhere = {**tables, **aliases}, ChainMap(*(dict(table) for _, table in named))
-    kinds = (
-        (owners.get(words[index - 2], anywhere) if words[index - 1] == "." else anywhere).get(word)
-        for index, word in enumerate(words)
-    )
-    return [data_type if data_type in _TEMPORAL else None for data_type in kinds]
+    named_tables = [(index, tables[word]) for index, word in enumerate(words) if word in tables]
+    aliases = {alias: table for index, table in named_tables for alias in _possible_aliases(words, index)}
+    tables_by_qualifier = {**tables, **aliases}
+    all_columns = ChainMap(*(dict(table) for _, table in named_tables))
+    types: list[str | None] = []
+    for index, word in enumerate(words):
+        is_qualified = words[index - 1] == "."
+        columns = tables_by_qualifier.get(words[index - 2], all_columns) if is_qualified else all_columns
+        data_type = columns.get(word)
+        types.append(data_type if data_type in _TEMPORAL else None)
+    return types
 
 
 def _split_into_parts(
-    words: Sequence[str], columns: Sequence[str | None], inserted: Sequence[str | None]
+    words: Sequence[str], column_types: Sequence[str | None], inserted_types: Sequence[str | None]
 ) -> list[_Part]:
     """Split a statement into its assignments, the values of its inserted rows, and its other clauses."""
-    parts: list[_Part] = [(None, [])]
-    levels, clause, position = parts[:], "", 0  # `levels` has the current part outside of each open parenthesis
+    parts = [_Part(None, [])]
+    levels = parts[:]  # the current part at the top level, and in each open parenthesis
+    clause = ""
+    position = 0  # of the current item in the clause's list
     for index, word in enumerate(words):
         if word == "(":
             levels.append(levels[-1])
         elif word == ")" and len(levels) > 1:
             levels.pop()
-        if len(levels) == 1 and (word in _CLAUSES or (not clause and word in {"values", "value"})):
+        begins_clause = word in _CLAUSES or (not clause and word in {"values", "value"})
+        if len(levels) == 1 and begins_clause:
             clause, position = word, 0
-        is_in_list = len(levels) == 1 + clause.startswith("value")
+        list_depth = 2 if clause.startswith("value") else 1  # the items of VALUES are in parentheses
+        is_in_list = len(levels) == list_depth
         if word in _CLAUSES or (is_in_list and word in {",", "("}):
+            assigned_type = None
             if is_in_list:
                 position = position + 1 if word == "," else 0
-            assigned = None
-            if is_in_list and clause in {"set", "update"} and "=" in words[index : index + 7]:
-                assigned = columns[words.index("=", index) - 1]
-            elif is_in_list and clause in {"select", "values", "value"} and position < len(inserted):
-                assigned = inserted[position] if inserted[position] in _TEMPORAL else None
-            levels[-1] = (assigned, [])
+                if clause in {"set", "update"} and "=" in words[index : index + 7]:
+                    assigned_type = column_types[words.index("=", index) - 1]
+                elif clause in {"select", "values", "value"} and position < len(inserted_types):
+                    assigned_type = inserted_types[position] if inserted_types[position] in _TEMPORAL else None
+            levels[-1] = _Part(assigned_type, [])
             parts.append(levels[-1])
-        levels[-1][1].append(index)
+        levels[-1].word_indexes.append(index)
     return parts
 
 

@@ -15,7 +15,7 @@ from contextvars import copy_context
 from functools import cached_property
 from operator import attrgetter
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TypeAlias, cast
 
 from sqlalchemy import URL, Connection, Engine, event
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
@@ -158,6 +158,14 @@ def count_gc_promotions() -> int:
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
+class Misplaced(NamedTuple):
+    """A function that may have failed because it needs the event loop instead of a thread, or the reverse."""
+
+    function: UserFunction
+    awaitable_error: Exception | None
+    """The error of the awaitable that the function has returned, or None if it failed before it returned."""
+
+
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
@@ -187,7 +195,7 @@ class CallScope:
         self.origin = Origin()
         self.django_state: Any = None
         self.moved: dict[UserFunction, Exception | None] = {}
-        self.misplaced: tuple[UserFunction, Exception | None] | None = None
+        self.misplaced: Misplaced | None = None
         self.gc_promotions_at_start = count_gc_promotions()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
@@ -228,9 +236,18 @@ class CallScope:
     def ids_referenced_elsewhere(self) -> set[int]:
         """Return the ids of the handler's transaction, session and connection, if other objects refer to them."""
         members = vars(self)
-        ours = {"transaction": 1, "sync_transaction": 1, "session": 1, "connection": 2 if "session" in members else 1}
-        # `getrefcount` also counts its own argument.
-        return {id(members[one]) for one in ours if one in members and sys.getrefcount(members[one]) - 1 > ours[one]}
+        own_references = {
+            "transaction": 1,
+            "sync_transaction": 1,
+            "session": 1,
+            "connection": 2 if "session" in members else 1,
+        }
+        # `getrefcount` also counts its own argument. A local variable for the object would be one more reference.
+        return {
+            id(members[name])
+            for name, expected in own_references.items()
+            if name in members and sys.getrefcount(members[name]) - 1 > expected
+        }
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
         result = self._run(statement, parameters)

@@ -87,7 +87,10 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     call, work = CURRENT_CALL.get(), None
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
-    if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not is_write(sql):
+    if call is None:
+        return
+    is_accepted = call.mistakes.accept_outside_writes and not call.strict
+    if is_accepted or not is_write(sql):
         return
     # Only the server knows whether two addresses are the same.
     server = database = None
@@ -95,13 +98,17 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
         cursor.execute(f"SELECT {SERVER_ID}, DATABASE()")
         ((server, database),) = cursor.fetchall()
     ours = call.dbapi.application
-    if server != ours.server_id or (database != ours.database and f"{ours.database}." not in sql.replace("`", "")):
+    if server != ours.server_id:
+        return
+    uses_our_database = database == ours.database or f"{ours.database}." in sql.replace("`", "")
+    if not uses_our_database:
         return
     if work is None:
         if call.strict and not call.succeeded:
             call.dbapi.refuse(_OUTSIDE_WRITE_MESSAGE)
         call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call)))
         return
+    # This is another thread, so the call can end at any moment.
     if call.strict and not call.dbapi.ended:
         call.dbapi.fail(refusal := NotAllowed(_OUTSIDE_WRITE_MESSAGE))
         if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost

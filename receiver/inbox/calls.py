@@ -187,12 +187,12 @@ class HandlerCalls:
             raise
         finally:
             if self._waiting:
-                waiting, self._waiting, started_at = self._waiting, [], self._now()
+                waiting, self._waiting = self._waiting, []
+                started_at = self._now()
                 await self._on_result.finish(waiting, outcome)
                 if outcome is not None and outcome.committed:
-                    self.took_s += (
-                        self._now() - started_at
-                    )  # so that slow callbacks make groups smaller, and do not pile up
+                    # This counts too, so that slow callbacks make groups smaller, and do not pile up.
+                    self.took_s += self._now() - started_at
         return value
 
     async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
@@ -281,11 +281,12 @@ class HandlerCalls:
         session_id, server = self._session
         other_id, other_server = await other.identity()
         if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
-            return True
+            return True  # a proxy has ids of its own
         if other_server != server:
             return is_oceanbase(await read_version(other))  # in a cluster, another server is no sign of a failover
         ((_, uptime_s),) = await other.fetch(_UPTIME)
-        if int(uptime_s) < self._now() - self._created_at:
+        has_restarted = int(uptime_s) < self._now() - self._created_at
+        if has_restarted:
             return False
         for listed_id, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
             if listed_id == session_id:
@@ -317,8 +318,9 @@ class GroupSizer:
         if calls.handled_events:
             self._s_per_event = calls.took_s / calls.handled_events
         if error is None and calls.handled_events:
-            largest = min(LARGEST_GROUP, MAX_CALLS * calls.handled_events // max(calls.returned_calls, 1))
-            self.group_size = min(largest, 2 * self.group_size, int(GROUP_TARGET_S / max(self._s_per_event, 1e-6)))
+            limit_by_calls = MAX_CALLS * calls.handled_events // max(calls.returned_calls, 1)
+            limit_by_time = int(GROUP_TARGET_S / max(self._s_per_event, 1e-6))
+            self.group_size = min(LARGEST_GROUP, limit_by_calls, limit_by_time, 2 * self.group_size)
         elif calls.overrun is not None:
             self.group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain

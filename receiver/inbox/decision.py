@@ -172,7 +172,8 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
     if _is_blocked(state, result):
-        return Release(Outcome.UNAVAILABLE, verdict, False, min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S))
+        delay_s = min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S)
+        return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
     if result.is_group_failure:
         return TryAgain(0, _smaller_group(state, result))
     if isinstance(verdict, QueueTimeout):
@@ -185,9 +186,9 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
 def _release_refused(state: RetryState, verdict: Exception) -> Release:
     if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
         # Nothing was tried, so no attempt is used. The delay grows with the leases instead, in case nobody knows it.
-        return Release(verdict.outcome, verdict, False, retry_delay(state.epoch))
+        return Release(verdict.outcome, verdict, uses_attempt=False, delay_s=retry_delay(state.epoch))
     outcome = verdict.outcome if isinstance(verdict, EventRefused) else Outcome.UNAVAILABLE
-    return Release(outcome, verdict, True, retry_delay(state.attempt))
+    return Release(outcome, verdict, uses_attempt=True, delay_s=retry_delay(state.attempt))
 
 
 def retry_delay(attempt: int) -> float:
@@ -198,13 +199,15 @@ def retry_delay(attempt: int) -> float:
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
     """Whether the event is blocked by another transaction's lock, and should wait in Orbit instead of in the queue."""
     failure = result.verdict
-    if not isinstance(failure, NotCommitted) or not (result.suspect == 1 or result.group_size == 1):
+    is_only_suspect = result.suspect == 1 or result.group_size == 1
+    if not isinstance(failure, NotCommitted) or not is_only_suspect:
         return False
     # An event in doubt may be blocked by its own earlier COMMIT. And if a later event of the task waits in the queue, a
     # release would let it overtake this event.
     if not state.epoch or state.in_doubt or result.has_later_event:
         return False
-    return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or (state.short_try and failure.reason == BUDGET_SPENT)
+    short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
+    return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
 
 
 def _smaller_group(state: RetryState, result: TryResult) -> int:
@@ -236,13 +239,13 @@ def _after_database_failure(
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
     if state.in_doubt:
-        return Release(Outcome.UNCONFIRMED, failure, True, None)
+        return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=None)
     if failure.kind is Kind.DATA:
-        return Release(Outcome.INVALID, failure, True, retry_delay(state.attempt))
+        return Release(Outcome.INVALID, failure, uses_attempt=True, delay_s=retry_delay(state.attempt))
     # Waiting for others is not the event's fault. Breaking the connection may be.
     if state.started and failure.kind is not Kind.RETRY:
-        return Release(Outcome.UNAVAILABLE, failure, True, None)
-    return Release(Outcome.UNAVAILABLE, failure, False, 0)
+        return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=None)
+    return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=0)
 
 
 def _failure_kind(failure: NotCommitted) -> Kind:

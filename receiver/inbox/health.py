@@ -53,7 +53,8 @@ class Health:
         """What an operator must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
         self._unconfirmed_in_a_row = 0
-        self._last_unconfirmed: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
+        self._last_unconfirmed_event: Event | None = None
+        self._last_unconfirmed_failure: CommitUnconfirmed | NotCommitted | None = None
         self._probes = 0
         self._idle = True
 
@@ -80,8 +81,9 @@ class Health:
         """Record a failure after which it is unknown whether `event` is committed. A group's failure counts once."""
         if len(self.in_doubt) < IN_DOUBT_MAX:
             self.in_doubt.setdefault(event.event_id, time.monotonic())
-        self._unconfirmed_in_a_row += self._last_unconfirmed is None or self._last_unconfirmed[1] is not failure
-        self._last_unconfirmed = event, failure
+        if failure is not self._last_unconfirmed_failure:
+            self._unconfirmed_in_a_row += 1
+        self._last_unconfirmed_event, self._last_unconfirmed_failure = event, failure
         if self._unconfirmed_in_a_row >= DOUBTS and not self.outage:
             _log.warning("database does not confirm commits", unconfirmed=self._unconfirmed_in_a_row, paused=True)
             self._begin_outage()
@@ -125,7 +127,7 @@ class Health:
         while True:
             await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
             self._probes += 1
-            if await probe(None if self._last_unconfirmed is None else self._last_unconfirmed[0], self._probes):
+            if await probe(self._last_unconfirmed_event, self._probes):
                 break
         self._unconfirmed_in_a_row, self.reason = 0, ""
         self._outage.clear()

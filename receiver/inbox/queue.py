@@ -222,12 +222,10 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Begin transactions up to the limit. Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), lease_clock.now()
-        most = 0 if self._closed else 1 if now < self._serial_until else self._transactions
-        while (
-            self._waiting
-            and len(self._running) < most
-            and (overdue or not self._running or self._has_enough_for_group())
-        ):
+        max_running = self._max_running(now)
+        while self._waiting and len(self._running) < max_running:
+            if self._running and not overdue and not self._has_enough_for_group():
+                break
             if not (group := self._next_group(now)):
                 break
             deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in group) - now)
@@ -238,6 +236,12 @@ class InboxQueue:
             self.tally.count(len(group))
         if self._waiting and self._timer is None:
             self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
+
+    def _max_running(self, now: float) -> int:
+        """Return how many transactions may run at once."""
+        if self._closed:
+            return 0
+        return 1 if now < self._serial_until else self._transactions
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -257,31 +261,40 @@ class InboxQueue:
     def _next_group(self, now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
         running = self._running.values()
-        taken = {name for group in running for one in group for name in (one.event.task_id, one.event.event_id)}
-        retries_full = sum(group[0].low_priority for group in running) >= max(1, self._transactions // 2)
+        # No entry may begin while an earlier one has the same task or the same event.
+        busy_ids: set[str] = set()
+        for running_group in running:
+            for entry in running_group:
+                busy_ids.update((entry.event.task_id, entry.event.event_id))
+        low_priority_running = sum(running_group[0].low_priority for running_group in running)
+        is_low_priority_full = low_priority_running >= max(1, self._transactions // 2)
+
         group: list[Entry] = []
-        passed: list[Entry] = []
-        most, size = LARGEST_GROUP, 0
-        while self._waiting and len(group) < most:
-            one = self._waiting.popleft()
-            if one.caller.has_left:
+        skipped: list[Entry] = []
+        max_entries, size_bytes = LARGEST_GROUP, 0
+        while self._waiting and len(group) < max_entries:
+            entry = self._waiting.popleft()
+            if entry.caller.has_left:
                 continue
-            names = one.event.task_id, one.event.event_id
-            belongs = one.low_priority == group[0].low_priority if group else not (one.low_priority and retries_full)
-            if belongs and one.not_before <= now and taken.isdisjoint(names):
-                size += 2 * len(one.event.text.encode())  # the view has the result again
-                if group and (size > LIMITS.size_bytes or len(group) >= one.largest_group):
-                    passed.append(one)
-                    break
-                most = min(most, one.largest_group if group else self._largest_group(one))
-                one.sent = True
-                group.append(one)
+            ids = entry.event.task_id, entry.event.event_id
+            if group:
+                priority_fits = entry.low_priority == group[0].low_priority
             else:
-                passed.append(one)
+                priority_fits = not (entry.low_priority and is_low_priority_full)
+            if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
+                size_bytes += 2 * len(entry.event.text.encode())  # the view has the result again
+                if group and (size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
+                    skipped.append(entry)
+                    break
+                max_entries = min(max_entries, entry.largest_group if group else self._largest_group(entry))
+                entry.sent = True
+                group.append(entry)
+            else:
+                skipped.append(entry)
                 if self._in_order:
                     break
-            taken.update(names)  # also if it was passed over, so that later events of its task stay behind it
-        self._waiting.extendleft(reversed(passed))
+            busy_ids.update(ids)  # also if it was skipped, so that later events of its task stay behind it
+        self._waiting.extendleft(reversed(skipped))
         return group
 
     def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
@@ -374,7 +387,7 @@ class InboxQueue:
             if decision.largest_group == 1:
                 entry.low_priority, entry.short_try = True, False
             if failure is None:
-                self.tally.alone_after_group += decision.largest_group == 1
+                self.tally.alone_after_group += int(decision.largest_group == 1)
             else:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)

@@ -150,10 +150,10 @@ class Store:
         the views before it writes them. Events that have got their verdict are left out of the next round.
         """
         lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
-        self._groups_to_look_up, self._groups_to_compare = (
-            self._groups_to_look_up - lookup,
-            self._groups_to_compare - compare,
-        )
+        if lookup:
+            self._groups_to_look_up -= 1
+        if compare:
+            self._groups_to_compare -= 1
         verdicts: dict[str, Verdict] = {}
         duplicates = not_newer = 0
         while True:
@@ -177,7 +177,10 @@ class Store:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
                 # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
-                if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == MAX_ROUNDS:
+                if error.errno != NOT_NEWER:
+                    raise
+                not_newer += 1
+                if not_newer == MAX_ROUNDS:
                     raise
                 lookup, compare = False, True
 
@@ -213,44 +216,59 @@ class Store:
         Without `compare`, it fails with NOT_NEWER for a stale event, and for one that must be kept from the handler.
         """
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
-        inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
-        names = () if calls is None else self._earlier_names()
-        if reads_views := compare or bool(names):
-            await transaction.execute(inbox, duplicate_ok=True)
-        older, succeeded = (
-            await self._compare_with_views(transaction, records, SELECT_VERSIONS, self.scope)
-            if compare
-            else ({}, set())
-        )
-        if older or succeeded:
-            self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
-        newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
-        handled: dict[str, Verdict] = {}
-        if newer and names:
-            earlier = {"names": names, "queue_id": self.scope["queue_id"]}
-            handled, succeeded_earlier = await self._compare_with_views(
-                transaction, newer, SELECT_EARLIER_VERSIONS, earlier
+        insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
+        earlier_names = () if calls is None else self._earlier_names()
+        reads_views = compare or bool(earlier_names)
+        if reads_views:  # otherwise, the INSERT is sent together with the views' statement, which saves a round trip
+            await transaction.execute(insert_events, duplicate_ok=True)
+
+        # Find the events that are not newer than their views, and the tasks that have already succeeded.
+        not_newer: dict[str, Verdict] = {}
+        succeeded_tasks: set[str] = set()
+        if compare:
+            not_newer, succeeded_tasks = await self._compare_with_views(
+                transaction, records, SELECT_VERSIONS, self.scope
             )
-            succeeded |= succeeded_earlier
-            newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
-        writes = [] if reads_views else [inbox]
-        if views := [one.view for one in newer if one.task_id not in succeeded]:
+        if not_newer or succeeded_tasks:
+            self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
+        newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
+
+        # Do the same with the views under the receiver's earlier names.
+        handled_earlier: dict[str, Verdict] = {}
+        if newer and earlier_names:
+            earlier_scope = {"names": earlier_names, "queue_id": self.scope["queue_id"]}
+            handled_earlier, succeeded_earlier = await self._compare_with_views(
+                transaction, newer, SELECT_EARLIER_VERSIONS, earlier_scope
+            )
+            succeeded_tasks |= succeeded_earlier
+            newer = [record for record in newer if handled_earlier.get(record.event_id) is not _STALE]
+
+        # Update the views.
+        writes = [] if reads_views else [insert_events]
+        if views := [record.view for record in newer if record.task_id not in succeeded_tasks]:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
-        if views := [one.view for one in newer if one.task_id in succeeded]:
+        if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
             writes.append(ADVANCE_MANY.of(views))
         await transaction.together(*((write, {}) for write in writes), duplicate_ok=not reads_views)
-        events = [record.event for record in newer if record.event_id not in handled]
+
+        events = [record.event for record in newer if record.event_id not in handled_earlier]
         if calls is not None:
-            due = [one for one in events if one.task_id not in succeeded]
-            # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
-            if unknown := {one.event_id: error for one in due if (error := unknown_type_failure(self.on_result, one))}:
-                raise _Conflicts(unknown)
-            await calls.handle(transaction, due)
-            if self.on_result is not None:
-                await self.on_result.conclude(transaction, due)
+            await self._call_handler(
+                calls, transaction, [event for event in events if event.task_id not in succeeded_tasks]
+            )
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
-        return older | handled | {event.event_id: _APPLIED for event in events}
+        return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
+
+    async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
+        """Call the handler, and write its follow-up rows. Raises _Conflicts if it does not know a type of task."""
+        # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
+        unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}
+        if unknown:
+            raise _Conflicts(unknown)
+        await calls.handle(transaction, events)
+        if self.on_result is not None:
+            await self.on_result.conclude(transaction, events)
 
     async def _compare_with_views(
         self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
@@ -262,16 +280,22 @@ class Store:
         """
         events = {record.task_id: record.event for record in records}
         rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
-        older = {
-            event.event_id: _verdict_if_not_newer(event, version, last_event_id)
-            for task_id, version, last_event_id, _ in rows
-            if (event := events[task_id]).task_version <= version
+        not_newer: dict[str, Verdict] = {}
+        succeeded_tasks: set[str] = set()
+        for task_id, version, last_event_id, state in rows:
+            event = events[task_id]
+            if event.task_version <= version:
+                not_newer[event.event_id] = _verdict_if_not_newer(event, version, last_event_id)
+            if state == "SUCCEEDED":
+                succeeded_tasks.add(task_id)
+        conflicts = {
+            event_id: verdict for event_id, verdict in not_newer.items() if isinstance(verdict, VersionConflict)
         }
-        if conflicts := {event_id: one for event_id, one in older.items() if isinstance(one, VersionConflict)}:
+        if conflicts:
             raise _Conflicts(conflicts)
-        if stale := [event_id for event_id, verdict in older.items() if verdict is _STALE]:
+        if stale := [event_id for event_id, verdict in not_newer.items() if verdict is _STALE]:
             await transaction.execute(MARK_STALE, {**self.scope, "event_ids": stale})
-        return older, {task_id for task_id, _, _, state in rows if state == "SUCCEEDED"}
+        return not_newer, succeeded_tasks
 
     async def _explain_key_violation(self, failure: NotCommitted, deadline: float) -> NotCommitted:
         """Return the error to raise for an unexpected key violation: a configuration error if the tables were changed.

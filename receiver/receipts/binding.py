@@ -111,7 +111,8 @@ class Binding:
         if not self.is_active:
             return default_connect(bind, options)
         is_covered = self.covers(session)
-        if not (bind is connection or (is_covered and bind is self._engine)):
+        uses_our_connection = bind is connection or (is_covered and bind is self._engine)
+        if not uses_our_connection:
             other = default_connect(bind, options)
             if is_covered and not isinstance(bind, Connection):
                 self._other_connections.add(other)
@@ -151,7 +152,8 @@ class Binding:
 
     def covers(self, session: Session) -> bool:
         """Whether a session uses the connection."""
-        if session not in self._sessions and _thread_and_task()[0] == self._owner[0]:
+        owner_thread, _ = self._owner
+        if session not in self._sessions and threading.get_ident() == owner_thread:
             for scoped in self._registries:
                 if scoped.registry.has() and scoped() is session:
                     self._sessions.append(session)

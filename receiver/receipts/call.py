@@ -110,10 +110,12 @@ class OnceCall:
             raise self._usage_error(
                 f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
             )
-        if self._key and (stored := self._run.receipt_cache.value_of(self._step)) is not None:
-            if self._note.content is not None:  # notes sort first, so a copy that has a receipt also has its note
-                self._stored_note = Note.parse(self._run.receipt_cache.value_of(receipts.note_step_of(self._step)))
-            return self._skip_call(stored)
+        cache = self._run.receipt_cache
+        if self._key and (cached_value := cache.value_of(self._step)) is not None:
+            if self._note.content is not None:  # notes sort first, so a cache that has a receipt also has its note
+                self._stored_note = Note.parse(cache.value_of(receipts.note_step_of(self._step)))
+            return self._skip_call(cached_value)
+
         try:
             receipt = self._commit_within_attempt(args, kwargs)
         except _RolledBack as rolled_back:
@@ -123,14 +125,22 @@ class OnceCall:
                 "was committed halfway by a statement such as TRUNCATE or CREATE TABLE, and has not finished, so it"
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
-        is_own = receipt.attempt_id == self._run.context.attempt_id
-        if own_key := self._note.separate_key(self._stored_note, is_retry=self._run.is_retry and not is_own):
-            own = OnceCall(self._run, self._transaction, self._function, own_key, Note(content=self._note.content))
-            return own.call_or_skip(args, kwargs)
-        if not is_own:
+
+        is_from_this_attempt = receipt.attempt_id == self._run.context.attempt_id
+        is_retry = self._run.is_retry and not is_from_this_attempt
+        if separate_key := self._note.separate_key(self._stored_note, is_retry=is_retry):
+            # The receipt without a key belongs to another function, so this one gets a receipt of its own.
+            note = Note(content=self._note.content)
+            separate_call = OnceCall(self._run, self._transaction, self._function, separate_key, note)
+            return separate_call.call_or_skip(args, kwargs)
+        if not is_from_this_attempt:
             return self._skip_call(receipt.value)
-        if not self._has_sent_commit:
+        if not self._has_sent_commit:  # an earlier call in this attempt has written the receipt
             raise self._reused_key_error()
+        return self._finish_committed_call()
+
+    def _finish_committed_call(self) -> Any:
+        """Run the callbacks that wait for this call's own COMMIT, and return the function's value."""
         assert self._last_result is not None
         if self._last_result.loss is not None:
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
@@ -159,11 +169,12 @@ class OnceCall:
         If a database error has hidden the time limit's exception, raise that exception instead.
         """
         interruption = self._interruption
-        if (interruption is not None or not isinstance(error, Exception)) and (stop := self._run.reason_to_stop()):
+        was_interrupted = interruption is not None or not isinstance(error, Exception)
+        if was_interrupted and (stop := self._run.reason_to_stop()):
             # A task with steps counts as cancelled wherever it stops between them. But a call without a key is the
             # whole task's work, which may have just committed.
-            is_unknown = stop is CancelledOnRequest and self._has_sent_commit and not self._key
-            self._run.attempt.record_stop(Stopped if is_unknown else stop)
+            is_outcome_unknown = stop is CancelledOnRequest and self._has_sent_commit and not self._key
+            self._run.attempt.record_stop(Stopped if is_outcome_unknown else stop)
         if interruption is None:
             return
         if isinstance(interruption.error, Exception):  # it is logged, because many loops catch every exception
@@ -202,13 +213,14 @@ class OnceCall:
                 errno = self._transaction.errno_of(error)
                 if errno is None or self._interruption is not None:
                     raise
-                if not (self._has_sent_commit or errno == _DEADLOCK or self._transaction.is_outage(error)):
+                can_retry = self._has_sent_commit or errno == _DEADLOCK or self._transaction.is_outage(error)
+                if not can_retry:
                     raise
                 failures.append(error)
             self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
             outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
-            self._sleep(random.uniform(0, _MAX_PAUSE_S))  # noqa: S311 - separates two rivals
+            self._sleep(random.uniform(0, _MAX_PAUSE_S))  # noqa: S311 - keeps two transactions apart
         return receipt
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
@@ -237,7 +249,7 @@ class OnceCall:
         # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
         with self._stoppable_waits():
             outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
-        return receipts.Receipt(self._run.context.attempt_id, 0, stored.text)
+        return receipts.Receipt(attempt_id=self._run.context.attempt_id, session_id=0, value=stored.text)
 
     def _serialize(self, value: object) -> values.Stored:
         """Return the stored form of the function's value. Raises RuntimeError if it has none."""
@@ -324,7 +336,7 @@ class OnceCall:
             yield rows
             if len(rows) < receipts.PAGE_SIZE:
                 return
-            after = rows[-1][0]
+            after, _ = rows[-1]
 
     def _is_temporary(self, error: Exception) -> bool:
         errno = self._transaction.errno_of(error)

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from itertools import dropwhile, takewhile
+from itertools import dropwhile
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
@@ -72,12 +72,15 @@ def _line_of_application(frames: list[FrameType]) -> str | None:
 
     There is none if another asyncio task or thread commits, as with `asyncio.shield(session.commit())`.
     """
-    # A method named `commit`, as in a subclass of Session, only passes the call on too.
-    own = (
-        frame for frame in frames if _package_of(frame) not in _LIBRARY_PACKAGES and frame.f_code.co_name != "commit"
-    )
-    frame = next(takewhile(lambda frame: _package_of(frame) not in sys.stdlib_module_names, own), None)
-    return None if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
+    for frame in frames:
+        package = _package_of(frame)
+        # A method named `commit`, as in a subclass of Session, only passes the call on, as the libraries do.
+        if package in _LIBRARY_PACKAGES or frame.f_code.co_name == "commit":
+            continue
+        if package in sys.stdlib_module_names:
+            return None
+        return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+    return None
 
 
 def _caller_frames() -> Iterator[FrameType]:

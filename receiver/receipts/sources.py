@@ -53,7 +53,8 @@ class SessionSource:
             return args[position], args[:position] + args[position + 1 :], kwargs
         others = dict(kwargs)
         passed = others.pop(_PARAMETER_NAME, None)
-        return passed() if isinstance(passed, scoped_session) else passed, args, others
+        session = passed() if isinstance(passed, scoped_session) else passed
+        return session, args, others
 
     def call(self, function: Callable[..., Any], session: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call the function with its session. An async one is awaited in the caller's asyncio task."""

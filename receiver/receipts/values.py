@@ -38,7 +38,7 @@ from orbit.sdk.usercode.exceptions import class_name
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.app.signatures import result_decoder, result_type
 from receiver.encryption.cipher import decrypt, encrypt
-from receiver.receipts.comparison import as_base, changes, is_record, parts_of
+from receiver.receipts.comparison import Change, as_base, changes, is_record, parts_of
 from receiver.receipts.unset import mark_unset, unset_fields
 
 VALUE_BYTES: Final = 1024 * 1024
@@ -230,7 +230,7 @@ def _serialize_complex(value: object, reader: _Reader) -> Stored:
         for form in forms:
             if isinstance(outcome := _check_round_trip(value, form, reader), Stored):
                 return outcome
-            loss = outcome
+            loss = outcome.text
     if any(is_record(part) and hasattr(part, "_sa_instance_state") for part in parts):
         raise ValueError("it has an instance of a mapped class")
     return Stored(_compact_json(["lost", loss]), value, loss)
@@ -254,17 +254,17 @@ def _candidate_forms(value: object, reader: _Reader) -> list[object]:
     return forms
 
 
-def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | str:
+def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | Change:
     """Return the stored value if this form gives it back, or else what would change."""
     try:
         loaded = reader.read(json.loads(_compact_json(form)))
         for change in changes(value, loaded, reader.hint):
             if not change.is_conversion:
-                return change.text
+                return change
     except Unreadable as error:
-        return str(error)
+        return Change(str(error))
     except (ArithmeticError, AttributeError, RuntimeError, TypeError, ValueError):  # of the value's own code
-        return "it cannot be compared with its stored form"
+        return Change("it cannot be compared with its stored form")
     if tree := unset_fields(value, loaded):
         mark_unset(loaded, tree)
         form = ["unset", tree, form]
