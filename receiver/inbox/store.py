@@ -158,7 +158,7 @@ class Store:
         duplicates = not_newer = 0
         while True:
             if lookup:
-                verdicts |= await self._known(records, deadline)
+                verdicts |= await self._find_stored(records, deadline)
             if not (records := [record for record in records if record.event_id not in verdicts]):
                 return verdicts
             if duplicates == MAX_ROUNDS:
@@ -187,7 +187,7 @@ class Store:
     def _wait_sql(self, record: Record) -> str:
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
-    async def _known(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
+    async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
         """Return the verdicts of the events that are already stored: duplicate or conflict.
 
         This reads in a new transaction, which does not hold the locks of the failed INSERT.

@@ -371,7 +371,7 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
 ) -> None:
     await receiver.store().apply(an_event(1))
     store = receiver.store()
-    look = store._known
+    look = store._find_stored
     looks = 0
 
     async def take_it_away_and_look(records, deadline):
@@ -382,7 +382,7 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
             await receiver.sql("DELETE FROM receiver_task_views")
         return await look(records, deadline)
 
-    monkeypatch.setattr(store, "_known", take_it_away_and_look)
+    monkeypatch.setattr(store, "_find_stored", take_it_away_and_look)
     assert await store.apply(an_event(1)) == FIRST
     assert looks == 1
     assert (await receiver.view())["applied_events"] == 1
