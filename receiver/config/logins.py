@@ -19,36 +19,38 @@ if TYPE_CHECKING:
 
 BACKEND_DESCRIPTION: Final = "Django's database backend"
 
-_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
-_backends: Final[dict[str, Callable[[], str]]] = {}
+_SET_TIME_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
+_login_backends: Final[dict[str, Callable[[], str]]] = {}
 
 
-def register_login_backend(text: str, ask: Callable[[], str]) -> None:
+def register_login_backend(dsn_text: str, get_current_dsn: Callable[[], str]) -> None:
     """Let connections with this DSN call `ask`, which is like `again` of `DSN.parse`."""
-    _backends[text] = ask
+    _login_backends[dsn_text] = get_current_dsn
 
 
 def has_login_backend(variables: Mapping[str, str]) -> bool:
     """Return whether only this process knows how to log in with the DSN in these variables."""
-    return variables.get(DSN_VARIABLE) in _backends
+    return variables.get(DSN_VARIABLE) in _login_backends
 
 
 def time_zone_after(init_command: str) -> str:
     """Return the zone of the application's NOW(). Neither Django nor SQLAlchemy sets one for MySQL."""
-    zone = _ZONE.search(init_command)
-    return zone[1] if zone else SERVER_ZONE
+    match = _SET_TIME_ZONE.search(init_command)
+    return match[1] if match else SERVER_ZONE
 
 
 def load_dsn(variables: Mapping[str, str]) -> DSN:
     """Read the DSN of the receiver's database. It must contain a database name. Raises SettingsError and InvalidDSN."""
     environment = Environment(variables)
-    text = environment.optional_secret(DSN_VARIABLE)
-    if text is None:
+    dsn_text = environment.optional_secret(DSN_VARIABLE)
+    if dsn_text is None:
         raise SettingsError(
             DSN_VARIABLE,
             f"is not set; set it or {DSN_VARIABLE}_FILE, or give your Celery app the setting {URL_SETTING}"
             f" ({PREFIXED_URL_SETTING}), and name the app with -A before the command",
         )
     if has_login_backend(variables):
-        return DSN.parse(text, source=DSN_VARIABLE).following(_backends[variables[DSN_VARIABLE]], BACKEND_DESCRIPTION)
-    return DSN.parse(text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))
+        return DSN.parse(dsn_text, source=DSN_VARIABLE).following(
+            _login_backends[variables[DSN_VARIABLE]], BACKEND_DESCRIPTION
+        )
+    return DSN.parse(dsn_text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))

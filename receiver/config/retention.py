@@ -16,8 +16,8 @@ _LONGEST: Final = timedelta(days=36_500)
 _SHORTEST_FOR_MESSAGES: Final = timedelta(days=1)
 """This also refuses 6m, which means minutes. A message that is removed too early is applied again."""
 _DEFAULT_FOR_MESSAGES: Final = timedelta(days=35)
-_FAILED: Final = re.compile(r",\s*failed\s*=")
-_FORMS: Final = "write 7d for all tasks, 7d,failed=30d to keep failed ones longer, or off"
+_FAILED_SEPARATOR: Final = re.compile(r",\s*failed\s*=")
+_FORMAT_HINT: Final = "write 7d for all tasks, 7d,failed=30d to keep failed ones longer, or off"
 
 
 class Retention(NamedTuple):
@@ -34,8 +34,8 @@ def parse_retention(text: str) -> Retention | Literal["off"]:
     """Read `7d`, `7d,failed=30d` or `off`. Raises SettingsError."""
     if text.strip().lower() == "off":
         return "off"
-    times = [_duration(time, RETENTION_VARIABLE, _SHORTEST, _FORMS) for time in split_durations(text)]
-    retention = Retention(finished=times[0], failed=times[-1])
+    durations = [_parse_duration(part, RETENTION_VARIABLE, _SHORTEST, _FORMAT_HINT) for part in split_durations(text)]
+    retention = Retention(finished=durations[0], failed=durations[-1])
     if retention.failed < retention.finished:
         raise SettingsError(RETENTION_VARIABLE, "must keep failed tasks at least as long as the others")
     return retention
@@ -45,28 +45,28 @@ def parse_message_retention(text: str) -> timedelta | Literal["off"]:
     """Read `90d` or `off`. Raises SettingsError."""
     if text.strip().lower() == "off":
         return "off"
-    return _duration(text, MESSAGES_VARIABLE, _SHORTEST_FOR_MESSAGES, "write a time such as 90d, or off")
+    return _parse_duration(text, MESSAGES_VARIABLE, _SHORTEST_FOR_MESSAGES, "write a time such as 90d, or off")
 
 
-def default_message_retention(of_tasks: Retention | None) -> timedelta | None:
+def default_message_retention(task_retention: Retention | None) -> timedelta | None:
     """Return how long a worker keeps messages, or None for ever. A setting for tasks can only lengthen that time."""
-    return None if of_tasks is None else max(_DEFAULT_FOR_MESSAGES, of_tasks.failed)
+    return None if task_retention is None else max(_DEFAULT_FOR_MESSAGES, task_retention.failed)
 
 
 def split_durations(text: str) -> list[str]:
     """Split a setting into the time for all tasks and, if it has one, the time for failed ones."""
-    return _FAILED.split(text, maxsplit=1)
+    return _FAILED_SEPARATOR.split(text, maxsplit=1)
 
 
-def _duration(text: str, variable: str, shortest: timedelta, forms: str) -> timedelta:
+def _parse_duration(text: str, variable: str, shortest: timedelta, format_hint: str) -> timedelta:
     # Most processes that read the settings have no command line, and need not load click.
     from click import BadParameter
 
     from orbit.terminal.durations import Duration
 
     if re.search(r",\s*\d", text):  # a duration would take 7d,30d for 37 days
-        raise SettingsError(variable, f"has two times without names; {forms}")
+        raise SettingsError(variable, f"has two times without names; {format_hint}")
     try:
         return Duration(shortest, _LONGEST).convert(text, None, None)
     except BadParameter as error:
-        raise SettingsError(variable, f"{error.message}; {forms}") from None
+        raise SettingsError(variable, f"{error.message}; {format_hint}") from None

@@ -16,27 +16,27 @@ from orbit.runtime.settings import SettingsError
 from receiver.config.logins import time_zone_after
 from receiver.config.names import URL_SETTING
 
-_FORM: Final = "mysql+pymysql://user:password@host/database"
-_ALIASES: Final = {"passwd": "password", "db": "database", "username": "user"}
-_NOT_FOR_US: Final = frozenset(
+_EXAMPLE_URL: Final = "mysql+pymysql://user:password@host/database"
+_OPTION_ALIASES: Final = {"passwd": "password", "db": "database", "username": "user"}
+_IGNORED_OPTIONS: Final = frozenset(
     {"sql_mode", "client_flag", "pool_size", "pool_name", "pool_reset_session", "allow_local_infile", "echo"}
     | {"get_warnings", "raise_on_warnings", "consume_results"}
 )
 """They tune the application's own connections, like those that a DSN ignores."""
-_WITHOUT_HOST_CHECK: Final = frozenset({"mysql+mysqldb", "mysql+mysqlconnector"})
+_DRIVERS_WITHOUT_HOST_CHECK: Final = frozenset({"mysql+mysqldb", "mysql+mysqlconnector"})
 """With `ssl_ca` alone, these drivers accept MySQL's generated certificates, which have no host name."""
 _TLS_FILES: Final = frozenset({"ssl_ca", "ssl_cert", "ssl_key"})
 
 
-def dsn_of_url(given: object) -> str:
+def dsn_of_url(setting: object) -> str:
     """Return the DSN for a URL or its text. Raises SettingsError and InvalidDSN, which never have the password."""
-    url = _parse(given)
+    url = _parse_url(setting)
     options = url.translate_connect_args(username="user")
     for name, value in url.query.items():  # as in SQLAlchemy, an option replaces a part of the URL
         if not isinstance(value, str):
             raise SettingsError(URL_SETTING, "has an option twice; remove one")
-        if name not in _NOT_FOR_US:
-            options[_ALIASES.get(name, name)] = value
+        if name not in _IGNORED_OPTIONS:
+            options[_OPTION_ALIASES.get(name, name)] = value
     user, password, host, port, database = (
         str(options.pop(name, "")) for name in ("user", "password", "host", "port", "database")
     )
@@ -56,22 +56,24 @@ def dsn_of_url(given: object) -> str:
     return DSN.parse(text, source=URL_SETTING).render()
 
 
-def _parse(given: object) -> URL:
+def _parse_url(setting: object) -> URL:
     url = None
-    if isinstance(given, str | URL):
+    if isinstance(setting, str | URL):
         with suppress(ArgumentError, ValueError):  # their texts can have the password
-            url = make_url(given)
+            url = make_url(setting)
     if url is None:
-        raise SettingsError(URL_SETTING, f"must be a sqlalchemy.URL, or a text such as {_FORM}")
+        raise SettingsError(URL_SETTING, f"must be a sqlalchemy.URL, or a text such as {_EXAMPLE_URL}")
     if url.get_backend_name() != "mysql":
-        raise SettingsError(URL_SETTING, f"names {url.get_backend_name()}, but the tasks need MySQL, as in {_FORM}")
+        raise SettingsError(
+            URL_SETTING, f"names {url.get_backend_name()}, but the tasks need MySQL, as in {_EXAMPLE_URL}"
+        )
     return url
 
 
 def _implied_ssl_mode(driver: str, options: dict[str, str]) -> str | None:
     """Return the mode if the options mean another one to the driver than in a DSN."""
     tls = {name: value.lower() for name, value in options.items() if name.startswith(("ssl", "tls"))}
-    if driver in _WITHOUT_HOST_CHECK and "ssl_ca" in tls and tls.keys() <= _TLS_FILES:
+    if driver in _DRIVERS_WITHOUT_HOST_CHECK and "ssl_ca" in tls and tls.keys() <= _TLS_FILES:
         return "VERIFY_CA"
     if tls.keys() == {"ssl_disabled"} and tls["ssl_disabled"] in {"0", "false", "no", "off"}:
         return "REQUIRED"

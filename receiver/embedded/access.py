@@ -47,19 +47,19 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     """
     if not may_be_embedded(variables, asked_for=asked_for):
         return False
-    recorded = read_embedded_queue_id(variables) is not None
-    if not recorded and has_embedded_tables(variables):
+    is_recorded = read_embedded_queue_id(variables) is not None
+    if not is_recorded and has_embedded_tables(variables):
         # A dump may be about to bring the record back. That must not count as a wrong setting, because a supervisor
         # does not restart a worker after one. The check fails until the dump is loaded.
         migrate(variables, check=True)
-        recorded = read_embedded_queue_id(variables) is not None
-    if asked_for and not recorded:
+        is_recorded = read_embedded_queue_id(variables) is not None
+    if asked_for and not is_recorded:
         raise EmbeddedFailed(NOT_RECORDED)
-    return recorded
+    return is_recorded
 
 
 def variables_for_node(node: NodeAddress, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
-    others = {name: value for name, value in variables.items() if name not in SEPARATE_ORBIT_VARIABLES}
-    own = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}
-    return others | own | {EMBEDDED_VARIABLE: "1"}
+    other_variables = {name: value for name, value in variables.items() if name not in SEPARATE_ORBIT_VARIABLES}
+    node_variables = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}
+    return other_variables | node_variables | {EMBEDDED_VARIABLE: "1"}

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.protocol.embedded import Request
 
-_STOP_S: Final = 3.0
+_STOP_TIMEOUT_S: Final = 3.0
 """The child limits its own end to less, unless it is frozen."""
-_LOOK_S: Final = 0.1
-_OF_THE_PARENT: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
+_POLL_INTERVAL_S: Final = 0.1
+_PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
 
-_not_for_forks: Final[WeakSet[socket.socket]] = WeakSet()
+_sockets_to_close_in_forks: Final[WeakSet[socket.socket]] = WeakSet()
 
 
 class EmbeddedFailed(Exception):
@@ -45,21 +45,21 @@ class GivenUp(Exception):
     """The caller has stopped waiting for the answer."""
 
 
-def close_in_forks(one: socket.socket) -> None:
+def close_in_forks(sock: socket.socket) -> None:
     """Keep a socket from the forks of this process. One that had the link would keep the child alive."""
-    _not_for_forks.add(one)
+    _sockets_to_close_in_forks.add(sock)
 
 
-def _pair() -> tuple[socket.socket, socket.socket]:
+def _make_socket_pair() -> tuple[socket.socket, socket.socket]:
     pair = private_pair()
-    for one in pair:
-        close_in_forks(one)
+    for sock in pair:
+        close_in_forks(sock)
     return pair
 
 
 def _close_inherited() -> None:
-    for one in _not_for_forks:
-        one.close()
+    for sock in _sockets_to_close_in_forks:
+        sock.close()
 
 
 if hasattr(os, "register_at_fork"):
@@ -71,22 +71,22 @@ class ServerProcess:
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
         """Start the process, with `variables` as its environment. Raises OSError."""
-        self._link, theirs = _pair()
+        self._link, child_link = _make_socket_pair()
         self._link.setblocking(True)
-        environment = {name: value for name, value in variables.items() if name not in _OF_THE_PARENT}
-        descriptors = [theirs.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
-        with ExitStack() as passed_on:
-            passed_on.enter_context(theirs)
+        environment = {name: value for name, value in variables.items() if name not in _PARENT_ONLY_VARIABLES}
+        descriptors = [child_link.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
+        with ExitStack() as child_sockets:
+            child_sockets.enter_context(child_link)
             if has_login_backend(variables):
                 dsn = load_dsn(variables)
-                answering, asking = _pair()
-                descriptors.append(passed_on.enter_context(asking).fileno())
-                request = msgspec.structs.replace(request, logins=asking.fileno())
-                _answer_logins(answering, dsn)
+                login_link, child_login_link = _make_socket_pair()
+                descriptors.append(child_sockets.enter_context(child_login_link).fileno())
+                request = msgspec.structs.replace(request, logins=child_login_link.fileno())
+                _start_login_thread(login_link, dsn)
             self._link.sendall(msgspec.json.encode(request) + b"\n")
             self._process = subprocess.Popen(  # noqa: S603 - our own program
                 # With -P, a folder of the project, such as its alembic/, hides no library.
-                [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
+                [sys.executable, "-P", "-m", MODULE, str(child_link.fileno())],
                 env=environment | {"ORBIT_TABLES": "embedded"},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
@@ -98,7 +98,7 @@ class ServerProcess:
         """Wait for the answer, and return the id of the queue. Raises EmbeddedFailed and GivenUp."""
         with selectors.DefaultSelector() as selector:
             selector.register(self._link, selectors.EVENT_READ)
-            while not selector.select(_LOOK_S):
+            while not selector.select(_POLL_INTERVAL_S):
                 if give_up():
                     raise GivenUp
         try:
@@ -121,22 +121,22 @@ class ServerProcess:
         """End the process, and wait for that. Safe to repeat."""
         self._link.close()
         try:
-            self._process.wait(_STOP_S)
+            self._process.wait(_STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
 
 
-def _answer_logins(link: socket.socket, dsn: DSN) -> None:
+def _start_login_thread(link: socket.socket, dsn: DSN) -> None:
     """Tell the child how to log in to MySQL, each time that it asks, because it has no Django to ask.
 
     A thread answers, and closes the link when the child has ended.
     """
     link.setblocking(True)
-    threading.Thread(target=_answer, args=[link, dsn], name="receiver-node-logins", daemon=True).start()
+    threading.Thread(target=_answer_login_requests, args=[link, dsn], name="receiver-node-logins", daemon=True).start()
 
 
-def _answer(link: socket.socket, dsn: DSN) -> None:
+def _answer_login_requests(link: socket.socket, dsn: DSN) -> None:
     with suppress(OSError), link:
         while link.recv(1):
             link.sendall(msgspec.json.encode(CurrentDSN(dsn.now().render())) + b"\n")

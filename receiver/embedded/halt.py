@@ -11,7 +11,7 @@ from typing import Final, NoReturn
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process.lifetime import FAILURE, exit_now
 
-_WENT_BACK: Final = (
+_RESTORE_REASON: Final = (
     "the database is going back to an earlier state, as when a backup is loaded, so this process ends without a drain."
     " Start it again; it waits until the backup is loaded"
 )
@@ -21,5 +21,5 @@ _log: Final = get_logger(__name__)
 
 def halt_after_restore() -> NoReturn:
     """Log why, and end the process now. Its node and its children end with it. Can be called in any thread."""
-    _log.error("ended by a restore", reason=_WENT_BACK)
+    _log.error("ended by a restore", reason=_RESTORE_REASON)
     exit_now(FAILURE)

@@ -35,7 +35,7 @@ _HAS_TABLE: Final = sql(
     "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = $name"
 )
 
-_HAS_SEPARATE: Final = (
+_HAS_SEPARATE_ORBIT: Final = (
     "this database gets the results of a separate Orbit, and two Orbits cannot share an outbox. To leave that one, let"
     " its tasks end, stop its workers, and run: receiver init --embedded --switch"
 )
@@ -54,13 +54,17 @@ def refuse_separate_url(variables: Mapping[str, str]) -> None:
 
 def read_embedded_queue_id(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
-    return _on_lane(variables, lambda lane: if_migrated(lane.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S)))
+    return _with_connection(
+        variables, lambda lane: if_migrated(lane.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S))
+    )
 
 
 def has_embedded_tables(variables: Mapping[str, str]) -> bool:
     """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
     return bool(
-        _on_lane(variables, lambda lane: RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_HAS_TABLE, name=FENCE_TABLE))
+        _with_connection(
+            variables, lambda lane: RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_HAS_TABLE, name=FENCE_TABLE)
+        )
     )
 
 
@@ -70,7 +74,7 @@ def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
     if not switch:
         _commit(variables, _refuse_separate)
     queue_id = migrate(variables)
-    _commit(variables, partial(_take_over, queue_id=queue_id))
+    _commit(variables, partial(_record_as_embedded, queue_id=queue_id))
 
 
 def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
@@ -89,10 +93,10 @@ def forget_embedded(variables: Mapping[str, str]) -> None:
 
 async def _refuse_separate(transaction: Transaction) -> None:
     if await transaction.fetch(RECEIVED_QUEUES) and await read_embedded_queue(transaction) is None:
-        raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
+        raise EmbeddedFailed(_HAS_SEPARATE_ORBIT, wrong_setting=True)
 
 
-async def _take_over(transaction: Transaction, queue_id: str) -> None:
+async def _record_as_embedded(transaction: Transaction, queue_id: str) -> None:
     if await read_embedded_queue(transaction) == queue_id:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
@@ -103,10 +107,10 @@ async def _take_over(transaction: Transaction, queue_id: str) -> None:
 
 
 def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:
-    return _on_lane(variables, lambda lane: lane.run(work, budget_s=CALL_TIMEOUT_S))
+    return _with_connection(variables, lambda lane: lane.run(work, budget_s=CALL_TIMEOUT_S))
 
 
-def _on_lane(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
+def _with_connection(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
     async def run() -> T:
         async with Lane(load_dsn(variables), name="receiver-mode") as lane:
             return await use(lane)

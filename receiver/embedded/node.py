@@ -21,7 +21,7 @@ from receiver.embedded.halt import halt_after_restore
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-AGAIN_S: Final = 1.0
+RESTART_PAUSE_S: Final = 1.0
 """The pause after a node could not be started again, for example because the database is away."""
 
 _log: Final = get_logger(__name__)
@@ -52,32 +52,32 @@ class EmbeddedNode:
             connections=connections,
         )
         self._stopping = threading.Event()
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         self._child: ServerProcess | None = None
         """The node that accepts connections. Only `_start` has one that is still starting."""
-        self._keeper = threading.Thread(target=self._keep_running, name="receiver-node", daemon=True)
+        self._supervisor = threading.Thread(target=self._supervise, name="receiver-node", daemon=True)
 
     def start(self, give_up: Callable[[], object]) -> str:
         """Return the queue's id as soon as the node accepts connections. Raises EmbeddedFailed, GivenUp and OSError."""
         queue_id = self._start(give_up)
-        self._keeper.start()
+        self._supervisor.start()
         return queue_id
 
     def stop(self) -> None:
         """End the node, and wait for that. Safe to repeat."""
-        with self._changing:
+        with self._lock:
             self._stopping.set()
         if self._child is not None:
             self._child.stop()
-        if self._keeper.is_alive():
-            self._keeper.join()
+        if self._supervisor.is_alive():
+            self._supervisor.join()
         self._listener.close()
 
     def _start(self, give_up: Callable[[], object]) -> str:
         child = ServerProcess(self._request, self._variables)
         try:
             queue_id = child.answer(give_up)
-            with self._changing:
+            with self._lock:
                 if self._stopping.is_set():
                     raise GivenUp
                 self._child = child
@@ -86,28 +86,28 @@ class EmbeddedNode:
             raise
         return queue_id
 
-    def _keep_running(self) -> None:
+    def _supervise(self) -> None:
         while self._child is not None:
-            code = self._child.wait()
+            exit_code = self._child.wait()
             if self._stopping.is_set():
                 return
-            if code == RESTORED:
+            if exit_code == RESTORED:
                 halt_after_restore()
             self._child.stop()
-            _log.error("the embedded node has ended", exit_code=code, effect="it is started again")
-            self._start_again()
+            _log.error("the embedded node has ended", exit_code=exit_code, effect="it is started again")
+            self._restart()
 
-    def _start_again(self) -> None:
-        said = None
+    def _restart(self) -> None:
+        logged_reason = None
         while not self._stopping.is_set():
             try:
                 self._start(self._stopping.is_set)
             except GivenUp:
                 return
             except (EmbeddedFailed, OSError) as error:
-                if str(error) != said:
-                    _log.error("the embedded node cannot start", reason=(said := str(error)))
-                self._stopping.wait(AGAIN_S)
+                if str(error) != logged_reason:
+                    _log.error("the embedded node cannot start", reason=(logged_reason := str(error)))
+                self._stopping.wait(RESTART_PAUSE_S)
             else:
                 _log.info("the embedded node runs again")
                 return

@@ -19,10 +19,10 @@ from receiver.inbox.cause import HasSubject
 from receiver.records.outbox.inserts import DIGEST_LENGTH
 
 RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
-_DIGESTS_MOST: Final = 7
+_MAX_DIGESTS: Final = 7
 """So many fit into a label."""
 _NONCE_BYTES: Final = 16
-_OVERHEAD: Final = 64
+_OVERHEAD_BYTES: Final = 64
 """More than the id, the nonce and the cipher's tag add."""
 
 
@@ -34,17 +34,17 @@ class Damaged(ValueError):
     """A ciphertext is not what its key has made."""
 
 
-def encrypt(plain: bytes, *, repeatable_for: str | None = None) -> str:
+def encrypt(plaintext: bytes, *, repeatable_for: str | None = None) -> str:
     """Return the ciphertext of the first key. Raises InvalidConfiguration.
 
     Equal texts have different ciphertexts, unless they are `repeatable_for` the same name.
     """
-    key = _keys_to_send()[0]
+    key = _require_keys()[0]
     if repeatable_for is None:
         nonce = secrets.token_bytes(_NONCE_BYTES)
     else:
         nonce = key.digest(b"nonce\n" + repeatable_for.encode())[:_NONCE_BYTES]
-    return f"{key.id}:{b64encode(nonce + key.cipher.encrypt(plain, [nonce])).decode()}"
+    return f"{key.id}:{b64encode(nonce + key.cipher.encrypt(plaintext, [nonce])).decode()}"
 
 
 def decrypt(ciphertext: str) -> bytes:
@@ -52,7 +52,7 @@ def decrypt(ciphertext: str) -> bytes:
     from cryptography.exceptions import InvalidTag  # most processes never decrypt
 
     key_id = key_id_of(ciphertext)
-    key = next((one for one in configured_keys() if one.id == key_id), None)
+    key = next((candidate for candidate in configured_keys() if candidate.id == key_id), None)
     if key is None:
         missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
         missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))  # only this is logged for a result
@@ -72,7 +72,7 @@ def key_id_of(ciphertext: str) -> str:
 
 def max_ciphertext_length(plain_bytes: int) -> int:
     """Return at least the length of the ciphertext for so many bytes."""
-    return plain_bytes * 4 // 3 + _OVERHEAD
+    return plain_bytes * 4 // 3 + _OVERHEAD_BYTES
 
 
 def argument_digests(task_key: str, arguments: bytes) -> str:
@@ -82,10 +82,10 @@ def argument_digests(task_key: str, arguments: bytes) -> str:
     and across a change of keys. Tasks with different `task_key` never share one.
     """
     text = b"arguments\n" + task_key.encode(errors="surrogatepass") + b"\n" + arguments
-    return " ".join(key.digest(text).hex()[:DIGEST_LENGTH] for key in _keys_to_send()[:_DIGESTS_MOST])
+    return " ".join(key.digest(text).hex()[:DIGEST_LENGTH] for key in _require_keys()[:_MAX_DIGESTS])
 
 
-def _keys_to_send() -> tuple[Key, ...]:
+def _require_keys() -> tuple[Key, ...]:
     if not (keys := configured_keys()):
         raise InvalidConfiguration(as_typed(f"{KEYS_SETTING}: an encrypted task needs a key; {HOW_TO_MAKE}"))
     return keys

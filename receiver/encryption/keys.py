@@ -26,8 +26,8 @@ KEYS_VARIABLES: Final = (KEYS_SETTING, f"{KEYS_SETTING}_FILE")
 HOW_TO_MAKE: Final = "use the keys of your other processes, or make the first one with `receiver make-key`"
 
 _KEY_BYTES: Final = 32
-_KEY: Final = re.compile(r"[\w+/-]{43}=?", re.ASCII)
-_FLAGS: Final = {"1": True, "true": True, "0": False, "false": False, "": False}
+_KEY_PATTERN: Final = re.compile(r"[\w+/-]{43}=?", re.ASCII)
+_BOOLEAN_BY_TEXT: Final = {"1": True, "true": True, "0": False, "false": False, "": False}
 
 
 class Key:
@@ -71,18 +71,18 @@ def read_keys() -> tuple[Key, ...]:
         return _from_environment(in_environment)
     if path := _from_django(KEYS_VARIABLES[1]):
         return _from_environment(("", str(path)))
-    given = _from_django(KEYS_SETTING) or ()
-    if isinstance(given, str | bytes):
-        return _parse(tuple(_as_text(given).split(",")))
-    if not isinstance(given, list | tuple):
-        raise SettingsError(KEYS_SETTING, f"must be a list of keys, not {type(given).__name__}")
-    return _parse(tuple(map(_as_text, given)))
+    setting = _from_django(KEYS_SETTING) or ()
+    if isinstance(setting, str | bytes):
+        return _parse_keys(tuple(_as_text(setting).split(",")))
+    if not isinstance(setting, list | tuple):
+        raise SettingsError(KEYS_SETTING, f"must be a list of keys, not {type(setting).__name__}")
+    return _parse_keys(tuple(map(_as_text, setting)))
 
 
 def encrypts_all() -> bool:
     """Whether the tasks without the option are encrypted too. Raises InvalidConfiguration."""
-    given = unless_blank(os.environ, ENCRYPT_ALL_SETTING) or _from_django(ENCRYPT_ALL_SETTING) or ""
-    if (flag := _FLAGS.get(str(given).strip().lower())) is None:
+    setting = unless_blank(os.environ, ENCRYPT_ALL_SETTING) or _from_django(ENCRYPT_ALL_SETTING) or ""
+    if (flag := _BOOLEAN_BY_TEXT.get(str(setting).strip().lower())) is None:
         raise InvalidConfiguration(f"{ENCRYPT_ALL_SETTING}: must be True or False, or in the environment 1 or 0")
     return flag
 
@@ -100,7 +100,7 @@ def should_encrypt(name: str, option: object) -> bool:
 def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
     """A file is read only once, because a worker tells Orbit only at its start which keys it has."""
     text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
-    return _parse(tuple(text.split(",")) if text else ())
+    return _parse_keys(tuple(text.split(",")) if text else ())
 
 
 def _from_django(name: str) -> object:
@@ -114,10 +114,10 @@ def _as_text(value: object) -> str:
 
 
 @lru_cache(maxsize=4)
-def _parse(texts: tuple[str, ...]) -> tuple[Key, ...]:
+def _parse_keys(texts: tuple[str, ...]) -> tuple[Key, ...]:
     keys: dict[str, Key] = {}
     for number, text in enumerate(map(str.strip, texts), start=1):
-        if not _KEY.fullmatch(text):
+        if not _KEY_PATTERN.fullmatch(text):
             problem = f"key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
             raise SettingsError(KEYS_SETTING, as_typed(problem))
         key = Key(urlsafe_b64decode(text.rstrip("=") + "="))

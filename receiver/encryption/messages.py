@@ -25,10 +25,10 @@ def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = j
 
 def append_plaintexts(stored: bytes) -> bytes:
     """Return a stored text, followed by what its ciphertexts say, for a search. Raises what `decrypt` raises."""
-    return stored + b"".join(decrypt(one.decode()) for one in _CIPHERTEXT.findall(stored))
+    return stored + b"".join(decrypt(ciphertext.decode()) for ciphertext in _CIPHERTEXT.findall(stored))
 
 
 def find_ciphertext(part: object) -> str | None:
     """Return the ciphertext of a stored message or of its `end`, or None if that is plain."""
-    found = part.get(ENCRYPTED) if isinstance(part, Mapping) else None
-    return found if isinstance(found, str) else None
+    value = part.get(ENCRYPTED) if isinstance(part, Mapping) else None
+    return value if isinstance(value, str) else None

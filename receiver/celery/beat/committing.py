@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 RECHECK_S: Final = 1.0
 """How soon the scheduler looks again at a row that another transaction holds."""
 
-_PRIORITY: Final = 5
+_HEAP_PRIORITY: Final = 5
 """Celery gives this to every entry in its heap."""
 
 _log: Final = get_logger(__name__)
@@ -53,18 +53,18 @@ class DueRun(NamedTuple):
     """A due run: the entry's number of runs before it, and the entry as it is afterwards."""
 
     runs_before: int
-    advanced: Any
+    entry_after: Any
 
 
 class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
     """Comes before the application's scheduler among the bases of a class. A subclass says where the state is."""
 
     turn: ClassVar[Turn]
-    remember_s: ClassVar[int]
+    keep_removed_s: ClassVar[int]
     """How long the row of an entry that was removed is kept."""
 
-    _reserved: DueRun | None = None
-    _put_off: Any = None
+    _reserved_run: DueRun | None = None
+    _postponed_event: Any = None
     _is_sending = False
     _send_error: BaseException | None = None
 
@@ -73,7 +73,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         """What `receiver_beat` says keeps each entry from running, by its id."""
         super().__init__(*arguments, **options)
 
-    def _is_held(self, _entry: Any) -> bool:
+    def _is_entry_row_locked(self, _entry: Any) -> bool:
         """Whether a run of an entry would have to wait for a transaction of the application."""
         return False
 
@@ -92,11 +92,11 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Send at most one due run, and return the seconds until the next call."""
         pause_s = super().tick(*arguments, **options)
-        put_off, self._put_off = self._put_off, None
-        if put_off is not None and self._heap and self._heap[0] is put_off:
+        postponed, self._postponed_event = self._postponed_event, None
+        if postponed is not None and self._heap and self._heap[0] is postponed:
             # Before 5.7, Celery leaves an entry that is not due at the top, where it hides all others.
-            heapq.heapreplace(self._heap, put_off._replace(time=self._when(put_off.entry, RECHECK_S)))
-            pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is put_off.entry else 0
+            heapq.heapreplace(self._heap, postponed._replace(time=self._when(postponed.entry, RECHECK_S)))
+            pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is postponed.entry else 0
         self.turn.on_tick(max(pause_s or 0, 0))
         return pause_s
 
@@ -105,22 +105,22 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         obstacle = None
         try:
             state = super().is_due(entry)
-            if state[0] and self._is_held(entry):
+            if state[0] and self._is_entry_row_locked(entry):
                 obstacle, state = entries.LOCKED_ERROR, schedstate(is_due=False, next=RECHECK_S)
         except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
             if is_transient(error):
                 self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
             obstacle, state = entries.invalid_schedule_error(error), schedstate(is_due=False, next=self.max_interval)
         if obstacle is not None and self._heap:
-            self._put_off = self._heap[0]
-        self._note_obstacle(entry.name, obstacle)
+            self._postponed_event = self._heap[0]
+        self._store_obstacle(entry.name, obstacle)
         return state
 
-    def _note_obstacle(self, name: str, obstacle: str | None) -> None:
+    def _store_obstacle(self, name: str, obstacle: str | None) -> None:
         if obstacle == self._obstacles.get(entries.entry_id_of(name)):
             return
         try:
-            with self._in_charge(standalone_transaction()) as writer:
+            with self._checking_lease(standalone_transaction()) as writer:
                 entries.set_error(writer, self.turn.scope, name, obstacle)
         except pymysql.MySQLError as error:
             self.turn.end(f"the database has not stored the state of an entry: {class_name(error)}")
@@ -132,32 +132,32 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         """Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`."""
         scope = self.turn.scope
         with standalone_transaction() as writer:
-            stored = entries.read_rows(writer, scope, self.remember_s)
-        wanted = list(self._load_rows(stored))
-        with self._in_charge(standalone_transaction()) as writer:
-            entries.replace_all(writer, scope, stored, wanted)
-            entries.delete_expired_rows(writer, scope, self.remember_s)
-        for row in wanted:
+            stored_rows = entries.read_rows(writer, scope, self.keep_removed_s)
+        current_rows = list(self._load_rows(stored_rows))
+        with self._checking_lease(standalone_transaction()) as writer:
+            entries.replace_all(writer, scope, stored_rows, current_rows)
+            entries.delete_expired_rows(writer, scope, self.keep_removed_s)
+        for row in current_rows:
             if row.error and row.error != self._obstacles.get(row.entry_id):
                 _log.warning("scheduled task cannot run", entry=row.name, reason=row.error)
-        self._obstacles = {row.entry_id: row.error for row in wanted}
+        self._obstacles = {row.entry_id: row.error for row in current_rows}
         try:
             super().populate_heap(*arguments, **options)
         except Exception:  # before 5.7, Celery gives up at the first entry that has no next run
             if not any(self._obstacles.values()):
                 raise
-            self._heap = sorted(map(self._event_for, self.schedule.values()))
+            self._heap = sorted(map(self._make_heap_event, self.schedule.values()))
 
-    def _event_for(self, entry: Any) -> Any:
+    def _make_heap_event(self, entry: Any) -> Any:
         is_due, pause_s = self.is_due(entry)
-        return event_t(self._when(entry, 0 if is_due else pause_s), _PRIORITY, entry)
+        return event_t(self._when(entry, 0 if is_due else pause_s), _HEAP_PRIORITY, entry)
 
     def reserve(self, entry: Any) -> Any:
         """Advance an entry in memory."""
         runs_before = entry.total_run_count
-        advanced = super().reserve(entry)
-        self._reserved = DueRun(runs_before, advanced)
-        return advanced
+        entry_after = super().reserve(entry)
+        self._reserved_run = DueRun(runs_before, entry_after)
+        return entry_after
 
     def apply_entry(self, entry: Any, *arguments: Any, **options: Any) -> None:
         """Commit a run. A subclass can send several tasks for it, such as one for each tenant."""
@@ -176,28 +176,28 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
 
     def _commit_reserved(self, send: Callable[[], Any]) -> Any:
         """Commit what `send` sends. As in Celery, a run that cannot be sent is left out, so that it blocks no other."""
-        run, self._reserved = self._reserved, None
+        run, self._reserved_run = self._reserved_run, None
         if run is None:
             self.turn.end("the scheduler has sent an entry without reserving it")
         result = None
         try:
-            with self._in_charge(self._transaction_of(run)) as writer:
-                with self._sending(), writing.capture_writes() as kept:
+            with self._checking_lease(self._transaction_of(run)) as writer:
+                with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
-                for row, before in kept:
-                    writer.write_task(row, before)
-                self._record(writer, run)
+                for row, companion_writes in task_writes:
+                    writer.write_task(row, companion_writes)
+                self._record_run(writer, run)
         except Exception as error:  # noqa: BLE001 - the application's scheduler can do anything
             if is_transient(error) or is_transient(self._send_error):
                 self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
             self._send_error = self._send_error or error
             # Had the first transaction committed after all, this one would find another number of runs.
-            with self._in_charge(self._transaction_of(run)) as writer:
-                self._record(writer, run)
+            with self._checking_lease(self._transaction_of(run)) as writer:
+                self._record_run(writer, run)
         failure, self._send_error = self._send_error, None
         if failure is not None:
             reason = f"{class_name(failure)} at {line_of(failure)}"
-            _log.error("scheduled task not sent", entry=entries.display_name(run.advanced.name), reason=reason)
+            _log.error("scheduled task not sent", entry=entries.display_name(run.entry_after.name), reason=reason)
         return result
 
     @contextmanager
@@ -208,19 +208,19 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         finally:
             self._is_sending = False
 
-    def _record(self, writer: BeatWriter, run: DueRun) -> None:
+    def _record_run(self, writer: BeatWriter, run: DueRun) -> None:
         error = None if self._send_error is None else class_name(self._send_error)
         entries.write_row(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
 
     @contextmanager
-    def _in_charge(self, transaction: AbstractContextManager[BeatWriter]) -> Iterator[BeatWriter]:
+    def _checking_lease(self, transaction: AbstractContextManager[BeatWriter]) -> Iterator[BeatWriter]:
         """The lease is locked last, so that the application's code never holds up its renewal."""
         with transaction as writer:
             yield writer
             if not lease.lock_and_check(writer, self.turn.scope, self.turn.token):
                 self.turn.end()
 
-    def _require_runs(self, run: DueRun, stored: int | None) -> None:
+    def _require_run_count(self, run: DueRun, stored_count: int | None) -> None:
         """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it."""
-        if stored != run.runs_before:
+        if stored_count != run.runs_before:
             self.turn.end()

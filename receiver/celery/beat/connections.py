@@ -25,13 +25,13 @@ SET_IDLE_TIMEOUTS: Final = (
     f" SESSION net_write_timeout = {IDLE_TIMEOUT_S}"
 )
 
-_LOCK_S: Final = IDLE_TIMEOUT_S + 2
-_ANSWER_S: Final = _LOCK_S + 2
+_LOCK_TIMEOUT_S: Final = IDLE_TIMEOUT_S + 2
+_ANSWER_TIMEOUT_S: Final = _LOCK_TIMEOUT_S + 2
 _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 """The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
 
 
-class _OwnWriter:
+class _LazyWriter:
     """Connects at its first statement, so that the application's code before that may take its time."""
 
     def __init__(self, stack: ExitStack) -> None:
@@ -40,15 +40,17 @@ class _OwnWriter:
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         if self.connection is None:
-            opening = single_connection(load_dsn(os.environ), autocommit=False, lock_s=_LOCK_S, answer_s=_ANSWER_S)
+            opening = single_connection(
+                load_dsn(os.environ), autocommit=False, lock_s=_LOCK_TIMEOUT_S, answer_s=_ANSWER_TIMEOUT_S
+            )
             self.connection = self._stack.enter_context(opening)
             self.connection.query(SET_IDLE_TIMEOUTS)
         with self.connection.cursor() as cursor:
             cursor.execute(sql, values)
             return list(cursor.fetchall())
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
-        for sql, values in before:
+    def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
+        for sql, values in companion_writes:
             self.execute(sql, values)
         if row is not None:
             self.execute(insert_for(row), row)
@@ -58,7 +60,7 @@ class _OwnWriter:
 def standalone_transaction() -> Iterator[BeatWriter]:
     """Commit a block on a new connection, which finds the primary anew after a failover. Raises the driver's errors."""
     with ExitStack() as stack:
-        writer = _OwnWriter(stack)
+        writer = _LazyWriter(stack)
         yield writer
         if writer.connection is not None:
             writer.connection.commit()
@@ -67,8 +69,8 @@ def standalone_transaction() -> Iterator[BeatWriter]:
 def is_transient(error: BaseException | None) -> bool:
     """Whether an exception comes from an outage or from another transaction, and so says nothing about the run."""
     while error is not None:
-        is_of_database = any(kind.__name__ in _DATABASE_ERRORS for kind in type(error).__mro__)
-        if is_of_database and (is_outage(error) or error.args[:1] in ((LOCK_WAIT_TIMEOUT,), (DEADLOCK,))):
+        is_database_error = any(base.__name__ in _DATABASE_ERRORS for base in type(error).__mro__)
+        if is_database_error and (is_outage(error) or error.args[:1] in ((LOCK_WAIT_TIMEOUT,), (DEADLOCK,))):
             return True
         error = error.__cause__ or error.__context__
     return False

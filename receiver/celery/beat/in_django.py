@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     from receiver.records.beat.entries import BeatWriter, EntryRow
     from receiver.records.outbox.inserts import CompanionWrite
 
-_SCHEDULE_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
+_SCHEDULE_FOREIGN_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 
 
 def find_database_problem(model: Any) -> str | None:
     """Return why the rows of a scheduler's model cannot commit with the outbox, or None."""
     using = router.db_for_write(model)
-    theirs, ours = connections.settings[using], connections.settings[database_alias()]
-    if any(theirs[name] != ours[name] for name in ("ENGINE", "HOST", "PORT", "NAME")):
+    entries_database, outbox_database = connections.settings[using], connections.settings[database_alias()]
+    if any(entries_database[name] != outbox_database[name] for name in ("ENGINE", "HOST", "PORT", "NAME")):
         return f"its entries are in DATABASES[{using!r}], but the outbox is in DATABASES[{database_alias()!r}]"
-    return None if theirs["AUTOCOMMIT"] else f"DATABASES[{using!r}] has no AUTOCOMMIT"
+    return None if entries_database["AUTOCOMMIT"] else f"DATABASES[{using!r}] has no AUTOCOMMIT"
 
 
 class _DjangoWriter:
@@ -51,17 +51,17 @@ class _DjangoWriter:
             cursor.execute(sql, values)
             return list(cursor.fetchall())
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
-        outbox.insert(row, self._connection, before)
+    def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
+        outbox.insert(row, self._connection, companion_writes)
 
 
-def is_locked(row: Any) -> bool:
+def is_locked(queryset: Any) -> bool:
     """Whether another transaction has locked the one row of a QuerySet. Waiting for it would stop every entry.
 
     A lock that is taken just after this look still blocks the scheduler, until its turn ends. The next turn sees it.
     """
-    with transaction.atomic(row.db):
-        return not row.select_for_update(skip_locked=True).exists() and bool(row.exists())
+    with transaction.atomic(queryset.db):
+        return not queryset.select_for_update(skip_locked=True).exists() and bool(queryset.exists())
 
 
 class NonBlockingEntry:
@@ -85,70 +85,74 @@ class NonBlockingEntry:
 class DjangoTableScheduler(CommittingScheduler):
     """For `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
 
-    remember_s = 0
+    keep_removed_s = 0
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        self._using = router.db_for_write(self.Model)
-        self._unwritten: dict[str, Any] = {}
+        self._entries_alias = router.db_for_write(self.Model)
+        self._postponed_entries: dict[str, Any] = {}
         """The entries of `beat_schedule` that could not be written into the table yet."""
         self.Entry: Any = type(self.Entry.__name__, (NonBlockingEntry, self.Entry), {"can_save": self._can_save})
-        connection_created.connect(self._limit_silence)
+        connection_created.connect(self._set_idle_timeouts)
         super().__init__(*arguments, **options)
 
-    def _limit_silence(self, connection: Any, **_: object) -> None:
+    def _set_idle_timeouts(self, connection: Any, **_: object) -> None:
         """The scheduler also locks entries outside of a run, so this holds for all that it does on the connection."""
-        if connection.alias == self._using:
+        if connection.alias == self._entries_alias:
             with connection.cursor() as cursor:
                 cursor.execute(SET_IDLE_TIMEOUTS)
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
         """Close the connection before a pause. MySQL may end it meanwhile, or another server become the primary."""
-        if self._unwritten:
-            with self._keeping_dates():
-                self.update_from_dict(self._unwritten)
+        if self._postponed_entries:
+            with self._preserving_date_changed():
+                self.update_from_dict(self._postponed_entries)
         pause_s = super().tick(*arguments, **options)
         if (pause_s or 0) > 0:
-            connections[self._using].close()
+            connections[self._entries_alias].close()
         return pause_s
 
-    def _is_held(self, entry: Any) -> bool:
-        return is_locked(self._rows().filter(pk=entry.model.pk))
+    def _is_entry_row_locked(self, entry: Any) -> bool:
+        return is_locked(self._periodic_tasks().filter(pk=entry.model.pk))
 
     def _can_save(self, name: str) -> bool:
         """Unlike a run, a change of an entry also writes the one row that has the time of the last change."""
-        changes = self.Changes.objects.using(self._using)
-        return not (is_locked(changes) or is_locked(self._rows().filter(name=name)))
+        changes = self.Changes.objects.using(self._entries_alias)
+        return not (is_locked(changes) or is_locked(self._periodic_tasks().filter(name=name)))
 
     def setup_schedule(self) -> None:
         """Write `beat_schedule` into the table."""
-        with self._keeping_dates():
+        with self._preserving_date_changed():
             super().setup_schedule()
 
     def update_from_dict(self, mapping: Mapping[str, Any]) -> None:
         """Leave an entry to a later step if writing it would have to wait."""
-        free = {name: fields for name, fields in mapping.items() if self._can_save(name)}
-        self._unwritten = {name: fields for name, fields in {**self._unwritten, **mapping}.items() if name not in free}
-        super().update_from_dict(free)
+        writable = {name: fields for name, fields in mapping.items() if self._can_save(name)}
+        self._postponed_entries = {
+            name: fields for name, fields in {**self._postponed_entries, **mapping}.items() if name not in writable
+        }
+        super().update_from_dict(writable)
 
     @contextmanager
-    def _keeping_dates(self) -> Iterator[None]:
+    def _preserving_date_changed(self) -> Iterator[None]:
         """Let an entry of `beat_schedule` that has never run keep the time from which it counts.
 
         That time is its `date_changed`. So each turn would put its first run off, or skip one that has just become due.
         """
-        waiting = self._rows().filter(name__in=list(self.app.conf.beat_schedule), last_run_at=None)
-        keep = partial(self._keep_date_changed, {model.pk: model for model in waiting})
-        post_save.connect(keep, sender=self.Model)
+        never_run = self._periodic_tasks().filter(name__in=list(self.app.conf.beat_schedule), last_run_at=None)
+        restore = partial(self._restore_date_changed, {model.pk: model for model in never_run})
+        post_save.connect(restore, sender=self.Model)
         try:
             yield
         finally:
-            post_save.disconnect(keep, sender=self.Model)
+            post_save.disconnect(restore, sender=self.Model)
 
-    def _keep_date_changed(self, waiting: Mapping[object, Any], instance: Any, **_: object) -> None:
-        before = waiting.get(instance.pk)
-        if before and all(getattr(before, key, None) == getattr(instance, key, None) for key in _SCHEDULE_KEYS):
-            instance.date_changed = before.date_changed
-            self._rows().filter(pk=instance.pk).update(date_changed=before.date_changed)
+    def _restore_date_changed(self, never_run: Mapping[object, Any], instance: Any, **_: object) -> None:
+        original = never_run.get(instance.pk)
+        if original and all(
+            getattr(original, key, None) == getattr(instance, key, None) for key in _SCHEDULE_FOREIGN_KEYS
+        ):
+            instance.date_changed = original.date_changed
+            self._periodic_tasks().filter(pk=instance.pk).update(date_changed=original.date_changed)
 
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
         """Bring the loaded entries up to date with their models. A run only advances the model and the heap.
@@ -173,13 +177,13 @@ class DjangoTableScheduler(CommittingScheduler):
         self._dirty.clear()
         super().sync()
         if models:
-            with self._in_charge(self._atomic()):
+            with self._checking_lease(self._atomic()):
                 for model in models:
-                    if is_locked(self._rows().filter(pk=model.pk)):
+                    if is_locked(self._periodic_tasks().filter(pk=model.pk)):
                         self._dirty.add(model.name)
                         continue
-                    taken_back = self._rows().filter(pk=model.pk, total_run_count__lt=model.total_run_count)
-                    taken_back.update(last_run_at=model.last_run_at, total_run_count=model.total_run_count)
+                    outdated = self._periodic_tasks().filter(pk=model.pk, total_run_count__lt=model.total_run_count)
+                    outdated.update(last_run_at=model.last_run_at, total_run_count=model.total_run_count)
 
     def schedule_changed(self) -> bool:
         """Do nothing during a run, for the same reason."""
@@ -189,26 +193,28 @@ class DjangoTableScheduler(CommittingScheduler):
     def _transaction_of(self, run: DueRun) -> Iterator[BeatWriter]:
         """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
         with self._atomic() as writer:
-            locked = self._rows().select_for_update().filter(pk=run.advanced.model.pk)
-            self._require_runs(run, locked.values_list("total_run_count", flat=True).first())
+            locked = self._periodic_tasks().select_for_update().filter(pk=run.entry_after.model.pk)
+            self._require_run_count(run, locked.values_list("total_run_count", flat=True).first())
             yield writer
 
     @contextmanager
     def _atomic(self) -> Iterator[BeatWriter]:
-        with transaction.atomic(self._using, durable=True):
-            yield _DjangoWriter(connections[self._using])
+        with transaction.atomic(self._entries_alias, durable=True):
+            yield _DjangoWriter(connections[self._entries_alias])
 
     def _save_run(self, _writer: BeatWriter, run: DueRun) -> EntryRow:
-        run.advanced.save()
-        return _row_of(run.advanced.model)
+        run.entry_after.save()
+        return _make_row(run.entry_after.model)
 
     def _load_rows(self, _stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
         """The scheduler itself only loads the entries that can be due within the next hours."""
         related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
-        for model in self._rows().filter(enabled=True).select_related(*related).order_by("name")[:MAX_ENTRIES]:
-            yield _row_of(model)._replace(error=self._obstacle_of(model))
+        for model in (
+            self._periodic_tasks().filter(enabled=True).select_related(*related).order_by("name")[:MAX_ENTRIES]
+        ):
+            yield _make_row(model)._replace(error=self._find_schedule_error(model))
 
-    def _obstacle_of(self, model: Any) -> str | None:
+    def _find_schedule_error(self, model: Any) -> str | None:
         """The scheduler silently leaves out an entry whose crontab or headers it cannot parse."""
         try:
             json.loads(model.headers or "{}")
@@ -219,12 +225,12 @@ class DjangoTableScheduler(CommittingScheduler):
             return entries.invalid_schedule_error(error)
         return None
 
-    def _rows(self) -> Any:
+    def _periodic_tasks(self) -> Any:
         """A replica could lack the last run."""
-        return self.Model._default_manager.using(self._using)  # noqa: SLF001 - it is public
+        return self.Model._default_manager.using(self._entries_alias)  # noqa: SLF001 - it is public
 
 
-def _row_of(model: Any) -> EntryRow:
+def _make_row(model: Any) -> EntryRow:
     try:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule

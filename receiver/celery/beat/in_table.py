@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-class _NoFile(dict[str, Any]):
+class _InMemoryShelf(dict[str, Any]):
     """Stands in for the module `shelve`, and for the shelf that it opens."""
 
     @classmethod
-    def open(cls, *_: object, **__: object) -> _NoFile:
+    def open(cls, *_: object, **__: object) -> _InMemoryShelf:
         return cls()
 
     def sync(self) -> None:
@@ -40,30 +40,30 @@ class _NoFile(dict[str, Any]):
 class BeatTableScheduler(CommittingScheduler):
     """For `celery.beat.PersistentScheduler` and its subclasses."""
 
-    persistence = _NoFile
+    persistence = _InMemoryShelf
     # During a rolling deploy or after a rollback, a worker that lacks an entry can have a turn between two that have
     # it. An entry that comes back later starts anew, as in Celery.
-    remember_s = 24 * 3600
+    keep_removed_s = 24 * 3600
 
     def _transaction_of(self, _run: DueRun) -> AbstractContextManager[BeatWriter]:
         return standalone_transaction()
 
     def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
-        row = _row_of(run.advanced)
-        self._require_runs(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))
+        row = _make_row(run.entry_after)
+        self._require_run_count(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))
         return row
 
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
-        known = stored or _rows_in_file(getattr(self, "schedule_filename", None))
+        known_rows = stored or _read_schedule_file(getattr(self, "schedule_filename", None))
         for entry in self.schedule.values():
-            if (row := known.get(entries.entry_id_of(entry.name))) is not None:
+            if (row := known_rows.get(entries.entry_id_of(entry.name))) is not None:
                 zone = entry.default_now().tzinfo
                 entry.last_run_at = row.last_run_at.replace(tzinfo=UTC).astimezone(zone) if zone else row.last_run_at
                 entry.total_run_count = row.runs
-            yield _row_of(entry)._replace(error=_obstacle_of(entry))
+            yield _make_row(entry)._replace(error=_find_schedule_error(entry))
 
 
-def _obstacle_of(entry: Any) -> str | None:
+def _find_schedule_error(entry: Any) -> str | None:
     try:
         entry.is_due()
     except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
@@ -71,17 +71,17 @@ def _obstacle_of(entry: Any) -> str | None:
     return None
 
 
-def _row_of(entry: Any) -> EntryRow:
+def _make_row(entry: Any) -> EntryRow:
     return entries.make_row(entry.name, entry.task, entry.schedule, entry.last_run_at, entry.total_run_count)
 
 
-def _rows_in_file(filename: str | None) -> dict[str, EntryRow]:
+def _read_schedule_file(filename: str | None) -> dict[str, EntryRow]:
     """Return what `celery beat` has left in its file, so that the very first turn goes on where that has stopped."""
     if not filename or dbm.whichdb(str(filename)) is None:
         return {}
     try:
         with shelve.open(str(filename), "r") as shelf:  # noqa: S301 - the application's own file, as Celery reads it
-            rows = [_row_of(entry) for entry in shelf["entries"].values()]
+            rows = [_make_row(entry) for entry in shelf["entries"].values()]
     except Exception as error:  # noqa: BLE001 - unpickling can raise anything
         _log.warning("file of celery beat not read", file=str(filename), reason=class_name(error))
         return {}

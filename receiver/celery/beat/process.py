@@ -30,18 +30,18 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.processes.server import Links
     from receiver.celery.beat.committing import CommittingScheduler
 
-START_S: Final = 60
+START_TIMEOUT_S: Final = 60
 """The time for loading the entries, `beat_init` and the first step."""
-STEP_S: Final = 20
+TICK_TIMEOUT_S: Final = 20
 """The time for each further step, which sends at most one run."""
 
 _SLOT: Final = 0
-_LAST_WORDS_S: Final = 1
-_KILL_AGAIN_S: Final = 0.1
-_LATE: Final = "the scheduler has not answered in time"
+_KILL_GRACE_S: Final = 1
+_KILL_RETRY_S: Final = 0.1
+_TIMED_OUT: Final = "the scheduler has not answered in time"
 
 
-class _Works(NamedTuple):
+class _CaughtUp(NamedTuple):
     """The child's message that it has sent all due runs for the first time."""
 
 
@@ -53,7 +53,7 @@ class TurnEnded(NamedTuple):
 
 def start_fork_server(celery: Any, scheduler: type[CommittingScheduler]) -> ForkServer:
     """Fork the server for the children. Raises InvalidConfiguration and OSError."""
-    return ForkServer(1, partial(_serve, celery, scheduler))
+    return ForkServer(1, partial(_run_scheduler, celery, scheduler))
 
 
 class SchedulerProcess:
@@ -61,26 +61,26 @@ class SchedulerProcess:
 
     def __init__(self, server: ForkServer, links: Links) -> None:
         self._server = server
-        self._of_server, self._of_child = Reader(server.link), Reader(links.jobs)
-        self.works = False
+        self._server_reader, self._child_reader = Reader(server.link), Reader(links.jobs)
+        self.has_caught_up = False
         """Whether the scheduler has sent all due runs at least once."""
-        self._last_words: TurnEnded | None = None
+        self._reported_end: TurnEnded | None = None
         self._exit: Exit | None = None
 
     @classmethod
     @contextmanager
     def started(cls, server: ForkServer, scope: Mapping[str, str], token: str) -> Iterator[SchedulerProcess]:
         """Start the child for a turn. Call `kill` before this context ends."""
-        _allow(server.times, START_S)
-        links, far_ends = server.start_child(_SLOT)
+        _set_deadline(server.times, START_TIMEOUT_S)
+        links, child_sockets = server.start_child(_SLOT)
         try:
-            with far_ends:
+            with child_sockets:
                 links.jobs.sendall(frame((dict(scope), token)))
                 yield cls(server, links)
         finally:
             links.close()
 
-    async def ended_within(self, seconds: float) -> TurnEnded | None:
+    async def wait_for_end(self, seconds: float) -> TurnEnded | None:
         """Wait for the child's end, and return it if it has come. Safe to cancel."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -88,14 +88,14 @@ class SchedulerProcess:
         self._read_messages()
         if self._exit is None:
             return None
-        return self._last_words or TurnEnded(_failure_of(self._exit))
+        return self._reported_end or TurnEnded(_describe_exit(self._exit))
 
     async def kill(self) -> None:
         """Kill the child, and wait until it is gone. Safe to cancel."""
         while self._exit is None:
             self._server.times.set(_SLOT, kill_at=0)  # again and again, because the child writes these times too
             self._server.look()
-            await self.ended_within(_KILL_AGAIN_S)
+            await self.wait_for_end(_KILL_RETRY_S)
 
     async def _wait_for_exit(self) -> None:
         loop, readable = asyncio.get_running_loop(), asyncio.Event()
@@ -105,30 +105,31 @@ class SchedulerProcess:
                 await readable.wait()
                 readable.clear()
                 with suppress(BlockingIOError):
-                    self._exit = self._of_server.next()
+                    self._exit = self._server_reader.next()
         finally:
             loop.remove_reader(self._server.link)
 
     def _read_messages(self) -> None:
         with suppress(BlockingIOError, EOFError):
             while True:
-                if isinstance(message := self._of_child.next(), TurnEnded):
-                    self._last_words = message
+                if isinstance(message := self._child_reader.next(), TurnEnded):
+                    self._reported_end = message
                 else:
-                    self.works = True
+                    self.has_caught_up = True
 
 
-def _failure_of(end: Exit) -> str:
-    if end.code is None:
+def _describe_exit(process_exit: Exit) -> str:
+    if process_exit.code is None:
         return "the system has refused a process for the scheduler"
-    if end.killed:
-        return _LATE
-    return f"the scheduler's process has ended with {f'signal {-end.code}' if end.code < 0 else end.code}"
+    if process_exit.killed:
+        return _TIMED_OUT
+    cause = f"signal {-process_exit.code}" if process_exit.code < 0 else process_exit.code
+    return f"the scheduler's process has ended with {cause}"
 
 
-def _allow(times: Times, seconds: float) -> None:
-    late_at = lease_clock.now() + seconds
-    times.set(_SLOT, interrupt_at=late_at, kill_at=late_at + _LAST_WORDS_S)
+def _set_deadline(times: Times, seconds: float) -> None:
+    deadline = lease_clock.now() + seconds
+    times.set(_SLOT, interrupt_at=deadline, kill_at=deadline + _KILL_GRACE_S)
 
 
 class _Turn:
@@ -136,16 +137,16 @@ class _Turn:
 
     def __init__(self, links: Links, times: Times) -> None:
         self._link, self._times = links.jobs, times
-        self._has_rested = False
+        self._has_reported_caught_up = False
         self.scope: Mapping[str, str]
         self.token: str
         self.scope, self.token = Reader(links.jobs).next()
 
     def on_tick(self, pause_s: float) -> None:
-        _allow(self._times, pause_s + STEP_S)
-        if pause_s and not self._has_rested:
-            self._has_rested = True
-            self._link.sendall(frame(_Works()))
+        _set_deadline(self._times, pause_s + TICK_TIMEOUT_S)
+        if pause_s and not self._has_reported_caught_up:
+            self._has_reported_caught_up = True
+            self._link.sendall(frame(_CaughtUp()))
 
     def end(self, failure: str | None = None) -> NoReturn:
         """MySQL rolls an open transaction back when its connection closes."""
@@ -154,14 +155,17 @@ class _Turn:
         flush_streams()
         os._exit(0)
 
-    def end_late(self, _number: int, current: FrameType | None) -> NoReturn:
-        lines = [f"{one.f_code.co_filename}:{number}" for one, number in traceback.walk_stack(current)]
-        self.end(f"{_LATE}, at {portable(line_among(lines[::-1]))}")
+    def on_timeout(self, _signal_number: int, current_frame: FrameType | None) -> NoReturn:
+        lines = [
+            f"{stack_frame.f_code.co_filename}:{line_number}"
+            for stack_frame, line_number in traceback.walk_stack(current_frame)
+        ]
+        self.end(f"{_TIMED_OUT}, at {portable(line_among(lines[::-1]))}")
 
 
-def _serve(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
+def _run_scheduler(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
     scheduler.turn = turn = _Turn(links, times)
-    signal.signal(INTERRUPT, turn.end_late)
+    signal.signal(INTERRUPT, turn.on_timeout)
     celery.set_default()
     celery.set_current()
     try:

@@ -18,8 +18,8 @@ from receiver.django.installed import RECEIVER_APP, is_django_app_ready
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
 from receiver.records.beat.entries import display_name
 
-_OF_DJANGO: Final = "django_celery_beat.schedulers"
-_INSTEAD: Final = "run `celery beat` as a process of its own"
+_DJANGO_BEAT_MODULE: Final = "django_celery_beat.schedulers"
+_ALTERNATIVE: Final = "run `celery beat` as a process of its own"
 
 
 def import_path_of(scheduler: type) -> str:
@@ -27,16 +27,16 @@ def import_path_of(scheduler: type) -> str:
     return f"{scheduler.__module__}:{scheduler.__qualname__}"
 
 
-def import_scheduler(given: object) -> Any:
+def import_scheduler(setting: object) -> Any:
     """Return the class that a value of `beat_scheduler` names. Raises InvalidConfiguration."""
     try:
-        found = symbol_by_name(given, aliases=dict(load_extension_class_names("celery.beat_schedulers")))
+        scheduler = symbol_by_name(setting, aliases=dict(load_extension_class_names("celery.beat_schedulers")))
     except Exception as error:  # noqa: BLE001 - the application's modules can do anything
         problem = f"{class_name(error)} at {line_of(error)}"
-        raise InvalidConfiguration(f"--beat cannot import the scheduler {given}: {problem}") from None
-    if not (isinstance(found, type) and issubclass(found, Scheduler)):
-        raise InvalidConfiguration(f"--beat needs a subclass of celery.beat.Scheduler, but {given} is none")
-    return found
+        raise InvalidConfiguration(f"--beat cannot import the scheduler {setting}: {problem}") from None
+    if not (isinstance(scheduler, type) and issubclass(scheduler, Scheduler)):
+        raise InvalidConfiguration(f"--beat needs a subclass of celery.beat.Scheduler, but {setting} is none")
+    return scheduler
 
 
 def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
@@ -60,8 +60,8 @@ def refuse_revealing_names(celery: Any) -> None:
     for name, entry in celery.conf.beat_schedule.items():
         task, arguments = entry.get("task"), [entry.get("args"), entry.get("kwargs")]
         # The text of a chain or a group begins with other tasks.
-        is_text_of_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
-        if is_text_of_call and any(arguments):
+        is_named_after_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
+        if is_named_after_call and any(arguments):
             option = (entry.get("options") or {}).get(ENCRYPTED)
             if encrypted.needs_encryption(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
@@ -73,15 +73,17 @@ def refuse_revealing_names(celery: Any) -> None:
 def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:
     if scheduler is Scheduler or issubclass(scheduler, PersistentScheduler):
         return BeatTableScheduler
-    if _OF_DJANGO not in sys.modules or not issubclass(scheduler, sys.modules[_OF_DJANGO].DatabaseScheduler):
+    if _DJANGO_BEAT_MODULE not in sys.modules or not issubclass(
+        scheduler, sys.modules[_DJANGO_BEAT_MODULE].DatabaseScheduler
+    ):
         raise InvalidConfiguration(
             f"--beat cannot commit the state of {import_path_of(scheduler)} with its tasks; use Celery's default scheduler,"
-            f" django-celery-beat or a subclass of one of them, or {_INSTEAD}"
+            f" django-celery-beat or a subclass of one of them, or {_ALTERNATIVE}"
         )
     if not is_django_app_ready():
         raise InvalidConfiguration(f'--beat with django-celery-beat needs "{RECEIVER_APP}" in INSTALLED_APPS')
     from receiver.celery.beat import in_django
 
     if reason := in_django.find_database_problem(scheduler.Model):
-        raise InvalidConfiguration(f"--beat cannot commit the runs of django-celery-beat: {reason}; {_INSTEAD}")
+        raise InvalidConfiguration(f"--beat cannot commit the runs of django-celery-beat: {reason}; {_ALTERNATIVE}")
     return in_django.DjangoTableScheduler

@@ -25,29 +25,29 @@ from receiver.records.beat import entries
 from receiver.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
 from receiver.records.state import RECEIVED_QUEUES
 
-LOOK_S: Final = 60
+CHECK_INTERVAL_S: Final = 60
 """The least time between two looks at the workers' entries, and so between two errors about one entry."""
 
-_OF_WORKER: Final = "receiver.celery.beat.process"
-_CLEANUP: Final = "celery.backend_cleanup"
+_WORKER_BEAT_MODULE: Final = "receiver.celery.beat.process"
+_CLEANUP_TASK: Final = "celery.backend_cleanup"
 """Celery adds this entry to every scheduler, and a second run does no harm."""
 
 _standard_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
-_next_look_at = 0.0
-_workers: dict[tuple[str, str], str] = {}
+_next_check_at = 0.0
+_worker_by_entry: dict[tuple[str, str], str] = {}
 """The worker that sends an entry, by the entry's id and task."""
 
 
 def warn_about_duplicate_entry() -> None:
     """Log an error if a worker with --beat has an entry with the same name and task. Call this while beat sends one."""
-    global _next_look_at, _workers  # noqa: PLW0603 - a process has one beat
-    if _OF_WORKER in sys.modules or (entry := _entry_being_sent()) is None or entry.task == _CLEANUP:
+    global _next_check_at, _worker_by_entry  # noqa: PLW0603 - a process has one beat
+    if _WORKER_BEAT_MODULE in sys.modules or (entry := _entry_being_sent()) is None or entry.task == _CLEANUP_TASK:
         return
-    if time.monotonic() >= _next_look_at:
-        _next_look_at, _workers = time.monotonic() + LOOK_S, {}
+    if time.monotonic() >= _next_check_at:
+        _next_check_at, _worker_by_entry = time.monotonic() + CHECK_INTERVAL_S, {}
         with suppress(OperationalError):  # a sender's account need not read these tables
-            _workers = _read_workers()
-    if worker := _workers.pop((entries.entry_id_of(entry.name), entry.task), None):
+            _worker_by_entry = _read_worker_by_entry()
+    if worker := _worker_by_entry.pop((entries.entry_id_of(entry.name), entry.task), None):
         _standard_log.error(
             "The worker %s runs a scheduler too, and both send the entry %s. Remove it from one of them, or stop celery"
             " beat if the worker has all of its entries.",
@@ -58,23 +58,23 @@ def warn_about_duplicate_entry() -> None:
 
 def _entry_being_sent() -> Any:
     """A message does not name its entry, but Celery's scheduler is among the callers."""
-    senders = (Scheduler.apply_async.__code__, Scheduler.apply_entry.__code__, Scheduler.tick.__code__)
-    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if frame.f_code in senders)
+    sending_methods = (Scheduler.apply_async.__code__, Scheduler.apply_entry.__code__, Scheduler.tick.__code__)
+    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if frame.f_code in sending_methods)
     return next((frame.f_locals.get("entry") for frame in frames), None)
 
 
-def _read_workers() -> dict[tuple[str, str], str]:
+def _read_worker_by_entry() -> dict[tuple[str, str], str]:
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)
         for row in own_connection.fetch(READ_LEASES_OF_ALL_QUEUES, {"consumer_name": name, "name": LEASE_NAME})
     )
-    workers = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
-    if not workers:
+    leaders = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
+    if not leaders:
         return {}
     reader: Any = SimpleNamespace(execute=own_connection.fetch)
     return {
-        (row.entry_id, row.task): workers
+        (row.entry_id, row.task): leaders
         for (queue_id,) in own_connection.fetch(RECEIVED_QUEUES.sql().decode(), {})
-        for row in entries.read_rows(reader, {"consumer_name": name, "queue_id": queue_id}, remember_s=0).values()
+        for row in entries.read_rows(reader, {"consumer_name": name, "queue_id": queue_id}, keep_removed_s=0).values()
     }

@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.processes.server import ForkServer
     from receiver.settings import ConsumeSettings
 
-LOOK_S: Final = 2.0
+POLL_INTERVAL_S: Final = 2.0
 """How often a worker that is not in charge reads the lease."""
-RENEW_S: Final = LEASE_S / 3
-AFTER_FAILURE_S: Final = 2 * LOOK_S
+RENEW_INTERVAL_S: Final = LEASE_S / 3
+PAUSE_AFTER_FAILURE_S: Final = 2 * POLL_INTERVAL_S
 """The pause after a failed turn. It is longer than `LOOK_S`, so that another worker has the next one."""
-CALL_S: Final = 4.0
+QUERY_TIMEOUT_S: Final = 4.0
 
 _log: Final = get_logger(__name__)
 
@@ -42,13 +42,13 @@ class BeatRunner:
 
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
-            found = schedulers.import_scheduler(scheduler)
+            scheduler_class = schedulers.import_scheduler(scheduler)
         schedulers.require_encryption_key(celery)
         schedulers.refuse_revealing_names(celery)
-        committing = schedulers.make_committing_class(found)
-        self._candidate = lease.Candidate(worker, schedulers.import_path_of(found))
+        committing_class = schedulers.make_committing_class(scheduler_class)
+        self._candidate = lease.Candidate(worker, schedulers.import_path_of(scheduler_class))
         try:
-            self._server = start_fork_server(celery, committing)
+            self._server = start_fork_server(celery, committing_class)
         except InvalidConfiguration:
             raise InvalidConfiguration("--beat needs fork(), so it works neither on Windows nor with gevent") from None
 
@@ -61,19 +61,19 @@ class BeatRunner:
         """Take turns until the drain begins, or this context ends. After a cancellation, the lease ends by itself."""
         # The pool's writers can all be busy with exactly_once bodies.
         async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
-            turns = _Turns(self._server, settings, self._candidate, lanes, writer)
-            running = asyncio.create_task(turns.run_until_drain(shutdown), name="receiver-beat")
+            election = _LeaderElection(self._server, settings, self._candidate, lanes, writer)
+            election_task = asyncio.create_task(election.run_until_drain(shutdown), name="receiver-beat")
             try:
                 yield
             finally:
                 shutdown.drain.set()
                 try:
-                    await running
+                    await election_task
                 finally:
                     self._server.close()
 
 
-class _Turns:
+class _LeaderElection:
     def __init__(
         self, server: ForkServer, settings: ConsumeSettings, candidate: lease.Candidate, lanes: LanePool, writer: Lane
     ) -> None:
@@ -92,31 +92,31 @@ class _Turns:
         except (EOFError, OSError):
             failure = "the process that starts the scheduler has died"
             _log.error("worker cannot run the scheduler any more", reason=failure, todo="restart this worker")
-        await self._give_up(failure)
+        await self._release(failure)
 
     async def _run(self) -> None:
         while True:
-            if not await self._take():
-                await asyncio.sleep(LOOK_S)
+            if not await self._try_acquire():
+                await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
             with self._allowance.keeping_one_more():  # or each renewal would cause a login
-                failure = await self._have_turn()
+                failure = await self._run_scheduler()
             if failure is None:
                 _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
             else:
                 _log.error("scheduler gave up its turn", reason=failure)
-            await self._give_up(failure)
-            await asyncio.sleep(AFTER_FAILURE_S if failure else LOOK_S)
+            await self._release(failure)
+            await asyncio.sleep(PAUSE_AFTER_FAILURE_S if failure else POLL_INTERVAL_S)
 
-    async def _take(self) -> bool:
+    async def _try_acquire(self) -> bool:
         """Return whether a turn has begun. While another worker is in charge, this only reads."""
         try:
-            found = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=CALL_S)
-            if lease.is_available(found, self._token):
+            current_lease = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=QUERY_TIMEOUT_S)
+            if lease.is_available(current_lease, self._token):
                 self._may_have_lease = True  # also if the COMMIT gets no answer
-                take = partial(lease.acquire, scope=self._scope, token=self._token, candidate=self._candidate)
-                self._may_have_lease = await self._writer.run(take, budget_s=CALL_S)
+                acquire = partial(lease.acquire, scope=self._scope, token=self._token, candidate=self._candidate)
+                self._may_have_lease = await self._writer.run(acquire, budget_s=QUERY_TIMEOUT_S)
             else:
                 self._may_have_lease = False
         except DatabaseError as error:
@@ -125,36 +125,36 @@ class _Turns:
         self._has_warned = False
         return self._may_have_lease
 
-    async def _have_turn(self) -> str | None:
+    async def _run_scheduler(self) -> str | None:
         """Run the child until it ends or the lease is lost, and return its failure."""
         with SchedulerProcess.started(self._server, self._scope, self._token) as child:
             try:
-                while (ended := await child.ended_within(RENEW_S)) is None:
-                    if not await self._renew(works=child.works):
+                while (ended := await child.wait_for_end(RENEW_INTERVAL_S)) is None:
+                    if not await self._renew(has_caught_up=child.has_caught_up):
                         return None
                 return ended.failure
             finally:
                 await child.kill()
 
-    async def _renew(self, *, works: bool) -> bool:
+    async def _renew(self, *, has_caught_up: bool) -> bool:
         """Return false if the lease is known to be lost. In doubt the child goes on, since it checks that too."""
-        renew = partial(lease.renew, scope=self._scope, token=self._token, works=works)
+        renew = partial(lease.renew, scope=self._scope, token=self._token, has_caught_up=has_caught_up)
         try:
-            is_ours = await self._writer.run(renew, budget_s=CALL_S)
+            is_ours = await self._writer.run(renew, budget_s=QUERY_TIMEOUT_S)
         except DatabaseError as error:
             self._warn_once(error)
             return True
         self._has_warned = False
         return is_ours
 
-    async def _give_up(self, failure: str | None) -> None:
+    async def _release(self, failure: str | None) -> None:
         """The next turn has another token, so a COMMIT of this one that is still under way cannot pass for its own."""
         token, self._token = self._token, uuid4().hex
         may_have_lease, self._may_have_lease = self._may_have_lease, False
         if may_have_lease:
-            give_up = partial(lease.release, scope=self._scope, token=token, failure=failure)
+            release = partial(lease.release, scope=self._scope, token=token, failure=failure)
             with suppress(DatabaseError):  # then the lease ends by itself
-                await self._writer.run(give_up, budget_s=CALL_S)
+                await self._writer.run(release, budget_s=QUERY_TIMEOUT_S)
 
     def _warn_once(self, error: DatabaseError) -> None:
         if not self._has_warned:

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     Replies: TypeAlias = Generator[Message | None, None, None]
     """Yields the next reply, or None if there is none yet. Close it to release its connection."""
 
-_REVOKED: Final = {"outbox": {"ok": "revocation written for all workers"}}
+_REVOCATION_REPLY: Final = {"outbox": {"ok": "revocation written for all workers"}}
 
-_EXPECTED: Final[ContextVar[Replies | None]] = ContextVar("receiver_celery_replies", default=None)
+_PENDING_REPLIES: Final[ContextVar[Replies | None]] = ContextVar("receiver_celery_replies", default=None)
 """kombu publishes a command on one channel, and then collects its replies on another one, in the same thread."""
 
 
@@ -36,21 +36,21 @@ def publish_command(celery: Any, exchange: str, message: Message) -> None:
     check_command_supported(method)
     if method in revoking.COMMANDS:
         revoking.publish(method, command["arguments"])
-        _EXPECTED.set(_confirm_revocation(celery, ticket) if ticket else None)
+        _PENDING_REPLIES.set(_confirm_revocation(celery, ticket) if ticket else None)
         return
     from receiver.celery.control import database  # a process that only sends or revokes tasks loads no SQLAlchemy
 
     database.write_command(exchange, message)
-    _EXPECTED.set(database.read_replies(ticket) if ticket else None)
+    _PENDING_REPLIES.set(database.read_replies(ticket) if ticket else None)
 
 
 def take_replies() -> Replies | None:
     """Return the replies to the command that the caller has just published, or None if it has asked for none."""
-    replies = _EXPECTED.get()
-    _EXPECTED.set(None)
+    replies = _PENDING_REPLIES.get()
+    _PENDING_REPLIES.set(None)
     return replies
 
 
 def _confirm_revocation(celery: Any, ticket: str) -> Replies:
     """No worker could answer, because the revocation may not be committed yet. It also holds if none is running."""
-    yield make_reply_message(celery.control.mailbox, ticket, _REVOKED)
+    yield make_reply_message(celery.control.mailbox, ticket, _REVOCATION_REPLY)

@@ -36,12 +36,14 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from receiver.celery.messages.conversion import Message
 
-_WAIT_S: Final = 5
-_NEEDS: Final = {
+_LOCK_TIMEOUT_S: Final = 5
+_REQUIREMENT_BY_ERRNO: Final = {
     NO_SUCH_TABLE: "the table receiver_control: run `receiver migrate` or Django's migrate",
     TABLE_DENIED: "SELECT, INSERT and UPDATE on the table receiver_control, and SELECT on receiver_state",
 }
-_AMBIGUOUS: Final = f"several queues use this database, so set {QUEUE_VARIABLE} to say whose workers get the command"
+_AMBIGUOUS_QUEUE: Final = (
+    f"several queues use this database, so set {QUEUE_VARIABLE} to say whose workers get the command"
+)
 
 
 def write_command(exchange: str, message: Message) -> None:
@@ -50,7 +52,7 @@ def write_command(exchange: str, message: Message) -> None:
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
-            raise NotOffered(_AMBIGUOUS)
+            raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
             (slot,) = cursor.fetchone()
             cursor.execute(table.OVERWRITE.sql(row | {"slot": slot}))
@@ -62,14 +64,14 @@ def write_command(exchange: str, message: Message) -> None:
 def read_replies(ticket: str) -> Generator[Message | None, None, None]:
     """Yield each reply once, and None whenever there is no new one. Raises as `write_command` does."""
     queue_id = configured_queue()
-    seen: set[str] = set()
+    seen_ids: set[str] = set()
     while True:
         with _own_cursor(autocommit=True) as cursor:
             while True:
-                cursor.execute(table.READ.sql(table.read_parameters(queue_id, ticket, seen)))
+                cursor.execute(table.READ.sql(table.read_parameters(queue_id, ticket, seen_ids)))
                 rows = cursor.fetchall()
                 for message_id, _, text in rows:
-                    seen.add(message_id)
+                    seen_ids.add(message_id)
                     yield json.loads(text)
                 if not rows:
                     yield None
@@ -81,11 +83,13 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
 def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
     dsn = _dsn_of_django() if is_django_app_configured() else load_dsn(database_variables())
     try:
-        with single_connection(dsn, autocommit=autocommit, lock_s=_WAIT_S, answer_s=2 * _WAIT_S) as connection:
+        with single_connection(
+            dsn, autocommit=autocommit, lock_s=_LOCK_TIMEOUT_S, answer_s=2 * _LOCK_TIMEOUT_S
+        ) as connection:
             yield connection.cursor()
     except pymysql.MySQLError as error:
-        if error.args and error.args[0] in _NEEDS:
-            raise NotOffered(as_typed(f"remote control needs {_NEEDS[error.args[0]]}")) from error
+        if error.args and error.args[0] in _REQUIREMENT_BY_ERRNO:
+            raise NotOffered(as_typed(f"remote control needs {_REQUIREMENT_BY_ERRNO[error.args[0]]}")) from error
         raise OperationalError(f"remote control cannot use the database: {error}") from error
 
 
@@ -100,6 +104,6 @@ def _dsn_of_django() -> DSN:
         name: str(unless_blank(os.environ, name) or getattr(django_settings(), name, None) or "")
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
-    given = Environment(variables).optional_secret(DSN_VARIABLE)
-    dsn = load_dsn(variables | register_database(database, given))
+    configured_dsn = Environment(variables).optional_secret(DSN_VARIABLE)
+    dsn = load_dsn(variables | register_database(database, configured_dsn))
     return dsn.with_database(get_database_name(database))  # a test of Django must not reach the real workers

@@ -29,23 +29,23 @@ class Declared(queue_declare_ok_t):  # type: ignore[misc]  # - kombu ships no ty
         """The number of waiting tasks when it was first read."""
         return self._count(self.queue)
 
-    def _counted(self) -> Any:
+    def _as_plain_tuple(self) -> Any:
         return queue_declare_ok_t(self.queue, self.message_count, self.consumer_count)
 
     def __getitem__(self, index: int | slice) -> Any:
-        return self.queue if index == 0 else self._counted()[index]
+        return self.queue if index == 0 else self._as_plain_tuple()[index]
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._counted())
+        return iter(self._as_plain_tuple())
 
     def __eq__(self, other: object) -> bool:
-        return bool(self._counted() == other)
+        return bool(self._as_plain_tuple() == other)
 
     def __ne__(self, other: object) -> bool:
         return not self == other
 
     def __hash__(self) -> int:
-        return hash(self._counted())
+        return hash(self._as_plain_tuple())
 
     def __reduce__(self) -> tuple[Any, ...]:
         return queue_declare_ok_t, tuple(self)

@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from receiver.celery.control.node import ControlNode, Reply
     from receiver.settings import ConsumeSettings
 
-POLL_S: Final = 0.35
+POLL_INTERVAL_S: Final = 0.35
 """Fewer than three statements a second, and most of Celery's default timeout of 1 s is left for the reply."""
-UNAVAILABLE_S: Final = 2.0
+UNAVAILABLE_PAUSE_S: Final = 2.0
 """The pause while the table or the database is missing."""
-CALL_S: Final = 5.0
+QUERY_TIMEOUT_S: Final = 5.0
 
 _log: Final = get_logger(__name__)
 
@@ -61,7 +61,7 @@ class Listener:
         self._shut_down = shut_down
         self._started_at = time.monotonic()
         self._seen_at: dict[str, float] = {}
-        self._failing = False
+        self._has_warned = False
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
@@ -79,54 +79,54 @@ class Listener:
     async def _run(self) -> Never:
         while True:
             try:
-                pause_s = POLL_S if self._stalled() else await self._poll()
+                pause_s = POLL_INTERVAL_S if self._stalled() else await self._poll()
             except Exception as error:  # noqa: BLE001 - no task depends on remote control
-                if not self._failing:
-                    _log.warning("remote control does not answer", reason=_reason(error))
-                self._failing = True
-                pause_s = UNAVAILABLE_S
+                if not self._has_warned:
+                    _log.warning("remote control does not answer", reason=_describe_error(error))
+                self._has_warned = True
+                pause_s = UNAVAILABLE_PAUSE_S
             await asyncio.sleep(pause_s)
 
     async def _poll(self) -> float:
         """Answer the new commands, and return the pause before the next poll."""
         self._forget_expired()
-        rows = await if_migrated(self._lanes.read(self._read, budget_s=CALL_S))
+        rows = await if_migrated(self._lanes.read(self._read_new_commands, budget_s=QUERY_TIMEOUT_S))
         if rows is None:
-            return UNAVAILABLE_S
+            return UNAVAILABLE_PAUSE_S
         for message_id, queue_id, text in rows:
             self._seen_at[message_id] = time.monotonic()
             try:
                 if reply := await self._execute(text):
-                    await self._send(queue_id, reply)
+                    await self._send_reply(queue_id, reply)
             finally:
                 if self._node.wants_shutdown:  # only now, because the end of the drain would cancel the reply
                     self._shut_down()
-        return 0 if len(rows) == table.PAGE_SIZE else POLL_S
+        return 0 if len(rows) == table.PAGE_SIZE else POLL_INTERVAL_S
 
     def _forget_expired(self) -> None:
         oldest = time.monotonic() - 2 * table.LIFETIME_S  # twice, because the database's clock may be set back
-        self._seen_at = {message_id: at for message_id, at in self._seen_at.items() if at > oldest}
+        self._seen_at = {message_id: seen_at for message_id, seen_at in self._seen_at.items() if seen_at > oldest}
 
-    async def _read(self, transaction: Transaction) -> list[tuple[str, ...]]:
+    async def _read_new_commands(self, transaction: Transaction) -> list[tuple[str, ...]]:
         # An age instead of a time, so that this host's clock need not agree with the database's.
         age_s = time.monotonic() - self._started_at
-        wanted = table.read_parameters(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
-        return await transaction.fetch(table.READ, wanted)
+        parameters = table.read_parameters(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
+        return await transaction.fetch(table.READ, parameters)
 
     async def _execute(self, text: str) -> Reply | None:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, self._node.execute, text)
         except Exception as error:  # noqa: BLE001 - a serializer can raise anything
-            _log.warning("remote command cannot be read", reason=_reason(error))
+            _log.warning("remote command cannot be read", reason=_describe_error(error))
             return None
 
-    async def _send(self, queue_id: str, reply: Reply) -> None:
-        write = partial(_write, table.new_row_parameters(queue_id, reply.ticket, reply.text))
-        await retry_transient(partial(self._writer.run, write, budget_s=CALL_S), tries=2, pause_s=0)
-        self._failing = False  # a poll proves too little: a read-only server would cause a warning for each probe
+    async def _send_reply(self, queue_id: str, reply: Reply) -> None:
+        write = partial(_write_row, table.new_row_parameters(queue_id, reply.ticket, reply.text))
+        await retry_transient(partial(self._writer.run, write, budget_s=QUERY_TIMEOUT_S), tries=2, pause_s=0)
+        self._has_warned = False  # a poll proves too little: a read-only server would cause a warning for each probe
 
 
-async def _write(row: dict[str, Parameter], transaction: Transaction) -> None:
+async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
         (slot,) = expired
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})
@@ -134,6 +134,6 @@ async def _write(row: dict[str, Parameter], transaction: Transaction) -> None:
         await transaction.execute(table.ADD, row)
 
 
-def _reason(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """The text of another exception could have a command's arguments."""
     return str(error) if isinstance(error, DatabaseError) else f"{class_name(error)} at {line_of(error)}"

@@ -44,13 +44,13 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     def __init__(
         self,
         consumer: Any,
-        running: Callable[[], Iterable[tuple[Message, int, float]]],
+        list_running: Callable[[], Iterable[tuple[Message, int, float]]],
         count_waiting: Callable[[str], int],
     ) -> None:
         self._celery = consumer.app
         state = AttributeDict(app=self._celery, hostname=consumer.hostname, consumer=consumer, tset=set)
         super().__init__(consumer.hostname, state, handlers=Panel.data, mailbox=self._celery.control.mailbox)
-        self._running = running
+        self._list_running = list_running
         self._count_waiting = count_waiting
         self._reply: Reply | None = None
         self.wants_shutdown = False
@@ -78,15 +78,19 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
             return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
         if method == counting.COUNT_COMMAND:
             return ok(self._count_waiting(arguments["queue"]))
-        return self._handle_celerys(method, arguments)
+        return self._handle_standard_command(method, arguments)
 
-    def _handle_celerys(self, method: str, arguments: dict[str, Any]) -> object:
+    def _handle_standard_command(self, method: str, arguments: dict[str, Any]) -> object:
         # Celery's handlers for these would look in this process, which does not have the requests of its children.
         if method in {"active", "dump_active"}:
-            return self._active(safe=bool(arguments.get("safe")))
+            return self._describe_active_tasks(safe=bool(arguments.get("safe")))
         if method == "query_task":
-            wanted = maybe_list(arguments["ids"])
-            return {task["id"]: ("active", task) for task in self._active(safe=False) if task["id"] in wanted}
+            task_ids = maybe_list(arguments["ids"])
+            return {
+                task["id"]: ("active", task)
+                for task in self._describe_active_tasks(safe=False)
+                if task["id"] in task_ids
+            }
         try:
             with fresh_connections():
                 return super().handle(method, arguments)
@@ -99,24 +103,24 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         try:
             text = serialize_message(make_reply_message(self.mailbox, ticket, data))
         except (EncodeError, ValueError) as error:
-            refusal = {self.hostname: nok(f"the reply cannot be sent: {error}")}
-            text = serialize_message(make_reply_message(self.mailbox, ticket, refusal))
+            error_reply = {self.hostname: nok(f"the reply cannot be sent: {error}")}
+            text = serialize_message(make_reply_message(self.mailbox, ticket, error_reply))
         self._reply = Reply(ticket, text)
 
-    def _active(self, *, safe: bool) -> list[dict[str, Any]]:
+    def _describe_active_tasks(self, *, safe: bool) -> list[dict[str, Any]]:
         return [
-            self._describe(message, pid, started_at, safe=safe)
-            for message, pid, started_at in self._running()
+            self._describe_task(message, pid, started_at, safe=safe)
+            for message, pid, started_at in self._list_running()
             if message["headers"]["task"] in self._celery.tasks  # any other one is just being given back
         ]
 
-    def _describe(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:
+    def _describe_task(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:
         accept = self._celery.conf.accept_content
         try:
             request = Request(to_kombu_message(message, accept), app=self._celery, hostname=self.hostname)
         except Exception:  # noqa: BLE001 - the body is stored elsewhere, or its serializer refuses it
-            bare = kombu.Message(headers=message["headers"])
-            request = Request(bare, app=self._celery, hostname=self.hostname, body=((), {}, None), decoded=True)
+            without_body = kombu.Message(headers=message["headers"])
+            request = Request(without_body, app=self._celery, hostname=self.hostname, body=((), {}, None), decoded=True)
             safe = True  # the headers describe the arguments
         started = {"worker_pid": pid, "time_start": started_at, "acknowledged": not request.task.acks_late}
         return {**request.info(safe=safe), **started}

@@ -13,11 +13,11 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 METHOD: Final = "registered"
-ANSWER_S: Final = 1.0
+REPLY_TIMEOUT_S: Final = 1.0
 """Celery's default. Each start with our backend waits so long."""
 
-_MARK: Final = "outbox_backend"
-_QUESTION: Final = {_MARK: True, "taskinfoitems": ["_"]}
+_MARKER_ARGUMENT: Final = "outbox_backend"
+_QUERY_ARGUMENTS: Final = {_MARKER_ARGUMENT: True, "taskinfoitems": ["_"]}
 """No task has this attribute, so Celery adds nothing to the names."""
 
 
@@ -30,17 +30,20 @@ class IncompatibleWorkers(NamedTuple):
 
 def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
     """This blocks, and raises what Celery's `broadcast` raises."""
-    return parse_replies(celery.control.broadcast(METHOD, _QUESTION, reply=True, timeout=ANSWER_S), _own_tasks(celery))
+    return parse_replies(
+        celery.control.broadcast(METHOD, _QUERY_ARGUMENTS, reply=True, timeout=REPLY_TIMEOUT_S),
+        _application_task_names(celery),
+    )
 
 
 def is_peer_query(method: str, arguments: Mapping[str, Any]) -> bool:
     """Whether a command comes from `ask`."""
-    return method == METHOD and _MARK in arguments
+    return method == METHOD and _MARKER_ARGUMENT in arguments
 
 
 def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
     """Return a worker's reply."""
-    return {"tasks": sorted(_own_tasks(celery)), "has_backend": has_backend}
+    return {"tasks": sorted(_application_task_names(celery)), "has_backend": has_backend}
 
 
 def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> IncompatibleWorkers:
@@ -56,5 +59,5 @@ def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str
     return IncompatibleWorkers(sorted(old), sorted(with_other_backend))
 
 
-def _own_tasks(celery: Any) -> set[str]:
+def _application_task_names(celery: Any) -> set[str]:
     return {name for name in celery.tasks if not name.startswith("celery.")}

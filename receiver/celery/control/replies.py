@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message
 
 
-def make_reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> Message:
+def make_reply_message(mailbox: Any, ticket: str, reply_by_worker: Mapping[str, object]) -> Message:
     """Raises kombu's EncodeError if the mailbox's serializer cannot write the reply."""
-    content_type, encoding, body = serialization.dumps(by_node, mailbox.serializer)
+    content_type, encoding, body = serialization.dumps(reply_by_worker, mailbox.serializer)
     return {
         "body": b64encode(ensure_bytes(body)).decode(),
         "content-type": content_type,

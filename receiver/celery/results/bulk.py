@@ -18,68 +18,68 @@ from receiver.outbox.connections import IS_READ_ONLY
 from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
-_IDS_AT_ONCE: Final = 200
-_AHEAD: Final[ContextVar[_ReadAhead | None]] = ContextVar("receiver_celery_read_ahead", default=None)
+_BATCH_SIZE: Final = 200
+_PREFETCHER: Final[ContextVar[_Prefetcher | None]] = ContextVar("receiver_celery_read_ahead", default=None)
 
 
-def read_in_batches(query: str, ids: Sequence[str], **more: object) -> Iterable[tuple[str, str]]:
+def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Iterable[tuple[str, str]]:
     """Yield the stored ids that a query of `results` finds, with their contents. A batch takes one round trip."""
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
-    for start in range(0, len(ids), _IDS_AT_ONCE):
-        values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK_PART, **more}
+    for start in range(0, len(ids), _BATCH_SIZE):
+        values = {"ids": tuple(ids[start : start + _BATCH_SIZE]), "part": results.TASK_PART, **parameters}
         for result_id, content in own_connection.fetch(query, values):
             yield result_id, content.decode()
 
 
 def read_content(result_id: str) -> str | None:
     """Return the content of a task's row, or None if it has none."""
-    if (ahead := _AHEAD.get()) is not None:
-        ahead.read_from(result_id)
-        if result_id in ahead.contents:
-            return ahead.contents.pop(result_id)
+    if (prefetcher := _PREFETCHER.get()) is not None:
+        prefetcher.prefetch_from(result_id)
+        if result_id in prefetcher.contents:
+            return prefetcher.contents.pop(result_id)
     return dict(read_in_batches(results.READ, [result_id])).get(result_id)
 
 
-class _ReadAhead:
+class _Prefetcher:
     """What one call of a group's method has read. If that `waits`, only final states stay true for long enough."""
 
-    def __init__(self, group: Any, *, waits: bool) -> None:
-        self._group, self._waits = group, waits
+    def __init__(self, group: Any, *, only_ready: bool) -> None:
+        self._group, self._only_ready = group, only_ready
         self.contents: dict[str, str | None] = {}
 
     @cached_property
-    def _unread(self) -> dict[str, None]:
+    def _unread_ids(self) -> dict[str, None]:
         members = [member for member in self._group.results if isinstance(member, AsyncResult)]
         return dict.fromkeys(stored_id(member.id) for member in members)
 
-    def read_from(self, result_id: str) -> None:
+    def prefetch_from(self, result_id: str) -> None:
         """Read the batch that begins with this member, unless an earlier batch had it."""
-        if result_id not in self._unread:
+        if result_id not in self._unread_ids:
             return
-        ids = list(self._unread)
-        batch = ids[ids.index(result_id) :][:_IDS_AT_ONCE]
-        if self._waits:
+        ids = list(self._unread_ids)
+        batch = ids[ids.index(result_id) :][:_BATCH_SIZE]
+        if self._only_ready:
             self.contents.update(read_in_batches(results.READ_READY, batch, states=tuple(states.READY_STATES)))
         else:
             self.contents.update(dict.fromkeys(batch) | dict(read_in_batches(results.READ, batch)))
         for member_id in batch:
-            del self._unread[member_id]
+            del self._unread_ids[member_id]
 
 
 @cache
 def install() -> None:
     """Wrap the methods that ask for each member's state. With another backend, nobody looks at what they note."""
     for name in ("ready", "waiting", "successful", "failed", "completed_count", "join"):
-        setattr(ResultSet, name, _reading_ahead(getattr(ResultSet, name), waits=name == "join"))
+        setattr(ResultSet, name, _with_prefetching(getattr(ResultSet, name), only_ready=name == "join"))
 
 
-def _reading_ahead(method: Callable[..., object], *, waits: bool) -> Callable[..., object]:
+def _with_prefetching(method: Callable[..., object], *, only_ready: bool) -> Callable[..., object]:
     @wraps(method)
     def call(group: Any, /, *args: object, **kwargs: object) -> object:
-        token = _AHEAD.set(_ReadAhead(group, waits=waits))
+        token = _PREFETCHER.set(_Prefetcher(group, only_ready=only_ready))
         try:
             return method(group, *args, **kwargs)
         finally:
-            _AHEAD.reset(token)
+            _PREFETCHER.reset(token)
 
     return call

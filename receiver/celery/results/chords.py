@@ -42,9 +42,9 @@ JOINED: Final = "JOINED"
 CALLBACK_NOT_SENT: Final = "CALLBACK_NOT_SENT"
 """The code of a chord's task that cannot send the callback, although all members have succeeded."""
 
-_PAGE: Final = 1000
+_PAGE_SIZE: Final = 1000
 
-_celerys_log: Final = get_logger("celery.backends.base")
+_celery_log: Final = get_logger("celery.backends.base")
 """Where the backends of Celery itself report the failure of a chord. It has no events of ours."""
 
 
@@ -53,13 +53,13 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
     Return the function that writes its size in the same way. Raises what `writing.write` raises.
     """
-    chord, running = stored_id(group_id), steps.CURRENT_TRACKER.get()
+    chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
-    step_id = group_id if running and group_id in running.step_ids else callback_id
+    step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
-    joins = is_transactional(celery, callback.name, callback.options.get("transactional"))
-    key = (running.key_of(step_id, ANNOUNCE_HANDLER) if running else None) or generate_key(ANNOUNCE_HANDLER)
-    end = {
+    transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
+    key = (tracker.key_of(step_id, ANNOUNCE_HANDLER) if tracker else None) or generate_key(ANNOUNCE_HANDLER)
+    chord_fields = {
         "state": JOINED,
         "chord": chord,
         "key": key,
@@ -69,115 +69,125 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
         "shape": _shape_of(members) if type(members) is list else None,
         "request": unlock.build_request(celery, group_id, callback),
     }
-    about = {
-        "headers": {"task": _first_name(callback), "id": callback_id},
+    message_fields = {
+        "headers": {"task": _display_name(callback), "id": callback_id},
         **first_sent.fields_for_new_message(headers, step_id),
     }
     if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
-        about[ENCRYPTED] = True
-    task = build_any_worker_announcement(about, end, key)
+        message_fields[ENCRYPTED] = True
+    task = build_any_worker_announcement(message_fields, chord_fields, key)
     row, parts = writing.build_rows(task)
-    if (collector := writing.collector_for(headers, transactional=joins)) is not None:
+    if (collector := writing.collector_for(headers, transactional=transactional)) is not None:
         collector.add(task, (row, parts), headers, chord=chord)
         return partial(collector.set_size, chord)
-    writing.write_row(chords.as_blocked_row(row), [*parts, chords.begin(chord, row)], transactional=joins)
-    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], transactional=joins)
+    writing.write_row(chords.as_blocked_row(row), [*parts, chords.begin(chord, row)], transactional=transactional)
+    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], transactional=transactional)
 
 
-def _first_name(callback: Mapping[str, Any]) -> str:
+def _display_name(callback: Mapping[str, Any]) -> str:
     """Return the name by which people know a callback. That of a chain or a group would tell them nothing."""
     inner = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
     return (
-        _first_name(inner[0]) if inner is not None and type(inner) in {list, tuple} and inner else str(callback["task"])
+        _display_name(inner[0])
+        if inner is not None and type(inner) in {list, tuple} and inner
+        else str(callback["task"])
     )
 
 
 def _shape_of(members: Sequence[Any]) -> list[Any] | None:
     """Return the members' ids, with a list for each group among them, or None if there is no such group."""
 
-    def nested(one: Any) -> Any:
-        return [nested(inner) for inner in one.results] if isinstance(one, ResultSet) else stored_id(one.id)
+    def ids_of(member: Any) -> Any:
+        return [ids_of(inner) for inner in member.results] if isinstance(member, ResultSet) else stored_id(member.id)
 
-    return [nested(one) for one in members] if any(isinstance(one, ResultSet) for one in members) else None
+    return [ids_of(member) for member in members] if any(isinstance(member, ResultSet) for member in members) else None
 
 
 def add_member(celery: Any, group_id: str, task_id: str) -> None:
     """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
     chord = stored_id(group_id)
     runs = own_connection.fetch(chords.SELECT_RUN, {"join_id": chord_join_id(chord)})
-    added = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
-    writing.write_row(None, [added], transactional=is_transactional(celery, ANNOUNCE_HANDLER))
+    insert = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
+    writing.write_row(None, [insert], transactional=is_transactional(celery, ANNOUNCE_HANDLER))
 
 
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
     """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
-    end = message["end"]
-    callback = signature(values.decode(end["callback"], celery.conf), app=celery)
+    chord_fields = message["end"]
+    callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
     collector.has_ended = True
     with (
         steps.track_steps(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
         first_sent.propagate(message, None, request, frozenset(steps.task_ids_in(callback))),
     ):
-        work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
-        unlock.run_as_unlock_task(celery, end["request"], (end["chord"], callback), work)
+        work = partial(_send_or_fail_callback, celery.backend, chord_fields, callback, collector, key)
+        unlock.run_as_unlock_task(celery, chord_fields["request"], (chord_fields["chord"], callback), work)
 
 
-def _send_or_fail(backend: Any, end: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str) -> None:
-    members = _members(end["chord"])
-    following = [callback, *(callback.options.get("chain") or ())]
+def _send_or_fail_callback(
+    backend: Any, chord_fields: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str
+) -> None:
+    members = _read_members(chord_fields["chord"])
+    later_steps = [callback, *(callback.options.get("chain") or ())]
     try:
-        if key == end["key"]:
-            _send(backend, callback, end["chord"], [one for one, state in members if state == SUCCEEDED], end["shape"])
-            collector.closed.append(end["chord"])
-        elif failed := [one for one, state in members if state == FAILED]:
-            raise _failure_of(backend, end["chord"], failed)
+        if key == chord_fields["key"]:
+            _send_callback(
+                backend,
+                callback,
+                chord_fields["chord"],
+                [member_id for member_id, state in members if state == SUCCEEDED],
+                chord_fields["shape"],
+            )
+            collector.closed.append(chord_fields["chord"])
+        elif failed := [member_id for member_id, state in members if state == FAILED]:
+            raise _make_chord_error(backend, chord_fields["chord"], failed)
         elif own_connection.fetch(
-            IS_DISCARDED, {"key": end["key"]}
+            IS_DISCARDED, {"key": chord_fields["key"]}
         ):  # otherwise, a repair was quicker than this notice
-            _revoke(backend, following)
+            _mark_steps_revoked(backend, later_steps)
     except ChordError as error:
-        _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
+        _celery_log.exception("Chord %r raised: %r", chord_fields["chord"], error)
         collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
-        fail_unreached_steps(backend.app, following)
-        if key == end["key"]:  # no member has failed, so nothing else would tell a person
+        fail_unreached_steps(backend.app, later_steps)
+        if key == chord_fields["key"]:  # no member has failed, so nothing else would tell a person
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.failure_details(error)) from error
 
 
-def _revoke(backend: Any, following: Sequence[Any]) -> None:
+def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
     """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
-    for step in following:
+    for step in later_steps:
         # Only the last tasks report to a chord. The chords of the earlier ones have never been sent.
         requests = {request.id: request for request in (*requests_for_all_tasks(step), *requests_for_last_tasks(step))}
         for request in requests.values():
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)
 
 
-def _members(chord: str) -> list[tuple[str, str]]:
+def _read_members(chord: str) -> list[tuple[str, str]]:
     """Return the ids and states of the members, in the order of the header."""
     rows: list[tuple[Any, ...]] = []
-    asked = {"join_id": chord_join_id(chord), "after": "", "most": _PAGE}
-    while page := own_connection.fetch(chords.SELECT_MEMBERS, asked):
+    parameters = {"join_id": chord_join_id(chord), "after": "", "most": _PAGE_SIZE}
+    while page := own_connection.fetch(chords.SELECT_MEMBERS, parameters):
         rows += page
-        if len(page) < _PAGE:
+        if len(page) < _PAGE_SIZE:
             break
-        asked["after"] = page[-1][0]
+        parameters["after"] = page[-1][0]
     rows.sort(key=lambda row: (row[1] is None, row[1] or 0))
     return [(member, state) for member, _, state in rows]
 
 
-def _send(backend: Any, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
+def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
     """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
     try:
-        metas = _successes(backend, chord, members if shape is None else list(_flat(shape)))
-        arguments = _filled(members if shape is None else shape, metas)
+        metas = _read_successes(backend, chord, members if shape is None else list(_flatten(shape)))
+        arguments = _fill_in_values(members if shape is None else shape, metas)
     except (BackendError, DecodeError) as error:
         raise ChordError(f"Join error: {error!r}") from error
-    last = metas.get(members[-1], {}) if members else {}
+    last_member = metas.get(members[-1], {}) if members else {}
     try:
         # Redis sends the callback from the member that ends last, which so becomes its parent.
-        with unlock.using_parent(backend.app, last.get("task_id"), last.get("root_id")):
+        with unlock.using_parent(backend.app, last_member.get("task_id"), last_member.get("root_id")):
             callback.delay(arguments)
     except OperationalError:
         raise
@@ -185,7 +195,9 @@ def _send(backend: Any, callback: Any, chord: str, members: list[str], shape: li
         raise ChordError(f"Callback error: {error!r}") from error
 
 
-def _outcomes(backend: Any, chord: str, ids: list[str], *, succeeded: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+def _read_outcomes(
+    backend: Any, chord: str, ids: list[str], *, succeeded: bool
+) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the stored successes of these members, or their failures.
 
     A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
@@ -199,34 +211,34 @@ def _outcomes(backend: Any, chord: str, ids: list[str], *, succeeded: bool) -> I
                 yield member, meta
 
 
-def _successes(backend: Any, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
+def _read_successes(backend: Any, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
     """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
     metas: dict[str, Mapping[str, Any]] = {}
     size = 0
-    for member, meta in _outcomes(backend, chord, ids, succeeded=True):
+    for member, meta in _read_outcomes(backend, chord, ids, succeeded=True):
         metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
         size += len(backend.encode(meta["result"]))
         if size > MAX_MESSAGE_BYTES:
             raise BackendError(
                 f"the members' values have more than the {MAX_MESSAGE_BYTES} bytes that a message can have"
             )
-    if lacking := next((one for one in ids if one not in metas), None):
-        raise BackendError(f"the value of the member {lacking} is not in receiver_results")
+    if missing_id := next((member_id for member_id in ids if member_id not in metas), None):
+        raise BackendError(f"the value of the member {missing_id} is not in receiver_results")
     return metas
 
 
-def _flat(shape: list[Any]) -> Iterator[str]:
-    for one in shape:
-        yield from _flat(one) if isinstance(one, list) else [one]
+def _flatten(shape: list[Any]) -> Iterator[str]:
+    for item in shape:
+        yield from _flatten(item) if isinstance(item, list) else [item]
 
 
-def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
-    return [_filled(one, metas) if isinstance(one, list) else metas[one]["result"] for one in shape]
+def _fill_in_values(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
+    return [_fill_in_values(item, metas) if isinstance(item, list) else metas[item]["result"] for item in shape]
 
 
-def _failure_of(backend: Any, chord: str, failed: list[str]) -> ChordError:
+def _make_chord_error(backend: Any, chord: str, failed: list[str]) -> ChordError:
     """Return the error that Celery's own backends make of the first member that has failed."""
-    for _, meta in _outcomes(backend, chord, failed[:1], succeeded=False):
+    for _, meta in _read_outcomes(backend, chord, failed[:1], succeeded=False):
         error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")
         error.__cause__ = meta["result"] if isinstance(meta["result"], Exception) else None
         return error

@@ -5,26 +5,26 @@ from typing import Final
 
 from receiver.encryption.cipher import decrypt, encrypt
 
-_BASE64: Final = "base64 "
-_ENCRYPTED: Final = "encrypted "
+_BASE64_PREFIX: Final = "base64 "
+_ENCRYPTED_PREFIX: Final = "encrypted "
 
 
 def encode_content(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
     """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
     if is_encrypted:
-        return _ENCRYPTED + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
+        return _ENCRYPTED_PREFIX + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
     if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
         return serialized
-    return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
+    return _BASE64_PREFIX + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
 
 
 def decode_content(content: str) -> str | bytes:
     """Undo `content_of`. Raises what `decrypt` raises."""
     if has_ciphertext(content):
-        return decrypt(content.removeprefix(_ENCRYPTED))
-    return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
+        return decrypt(content.removeprefix(_ENCRYPTED_PREFIX))
+    return b64decode(content.removeprefix(_BASE64_PREFIX)) if content.startswith(_BASE64_PREFIX) else content
 
 
 def has_ciphertext(content: str) -> bool:
     """Whether a whole content is encrypted."""
-    return content.startswith(_ENCRYPTED)
+    return content.startswith(_ENCRYPTED_PREFIX)

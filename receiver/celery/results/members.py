@@ -20,7 +20,7 @@ from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.flows.outcome import MemberReport
 from receiver.records.results.rows import stored_id
 
-_MEMBERSHIP: Final = ("chord", "group_id", "group_index")
+_CHORD_OPTIONS: Final = ("chord", "group_id", "group_index")
 
 
 @contextmanager
@@ -30,18 +30,18 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     A report that is not part of the running task's outcome commits at once, like the member's state. It travels in a
     task of its own, because only the transaction that stores a result counts members.
     """
-    running = collecting.current_collector()
-    if running is not None and (running.has_ended or running.secondhand or running.celery_id == request.id):
-        yield running
+    current = collecting.current_collector()
+    if current is not None and (current.has_ended or current.secondhand or current.celery_id == request.id):
+        yield current
         return
     collector = OutcomeCollector(task_id="", celery_id=request.id, secondhand=True)
     yield collector
     if celery in celery_apps():  # with another transport, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
-        end, pieces = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
-        for writes in pieces:
+        outcome, transactions = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
+        for writes in transactions:
             own_connection.commit(None, large.with_delayed_pruning(writes))
-        own_connection.commit(*writing.build_rows(packing.make_carrier_task(end, headers)))
+        own_connection.commit(*writing.build_rows(packing.make_carrier_task(outcome, headers)))
 
 
 def report_member(collector: OutcomeCollector, request: Any, *, succeeded: bool) -> None:
@@ -66,22 +66,27 @@ def fail_unreached_steps(celery: Any, signatures: Iterable[Mapping[str, Any]] | 
                     report_member(collector, request, succeeded=False)
 
 
-def requests_for_last_tasks(signature: Mapping[str, Any], outer: Mapping[str, Any] | None = None) -> Iterator[Any]:
+def requests_for_last_tasks(
+    signature: Mapping[str, Any], outer_options: Mapping[str, Any] | None = None
+) -> Iterator[Any]:
     """Yield a request for each task with which a frozen signature ends. `outer` has options of the canvas around it."""
-    own = signature.get("options") or {}
-    options = {**(outer or {}), **{name: own[name] for name in _MEMBERSHIP if own.get(name) is not None}}
+    own_options = signature.get("options") or {}
+    options = {
+        **(outer_options or {}),
+        **{name: own_options[name] for name in _CHORD_OPTIONS if own_options.get(name) is not None},
+    }
     match signature.get("subtask_type"):
         case "chain":
-            inner = list(signature["kwargs"]["tasks"])[-1:]
+            last_steps = list(signature["kwargs"]["tasks"])[-1:]
         case "group":
-            inner = list(signature["kwargs"]["tasks"])
+            last_steps = list(signature["kwargs"]["tasks"])
         case "chord":
-            inner = [signature["kwargs"]["body"]]
+            last_steps = [signature["kwargs"]["body"]]
         case _:
-            if own.get("task_id"):
-                yield Context(options, id=own["task_id"], task=signature["task"], group=options.get("group_id"))
+            if own_options.get("task_id"):
+                yield Context(options, id=own_options["task_id"], task=signature["task"], group=options.get("group_id"))
             return
-    for step in filter(None, inner):
+    for step in filter(None, last_steps):
         yield from requests_for_last_tasks(step, options)
 
 

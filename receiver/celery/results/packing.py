@@ -31,14 +31,14 @@ CARRIED: Final = "CARRIED"
 
 AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
 """The bytes for an end and a value. The rest of a result is for its mark, and for the details of a failure."""
-_PAYLOAD_BYTES: Final = AVAILABLE_BYTES // 4
+_MAX_INLINE_PAYLOAD_BYTES: Final = AVAILABLE_BYTES // 4
 """If the end does not fit, a larger message is written beforehand. Escaping can double it within a part."""
-_CONTENT_BYTES: Final = 4 * KIB
+_MAX_INLINE_CONTENT_BYTES: Final = 4 * KIB
 _CARRIER_BYTES: Final = 4 * KIB
 """More than the row of a task that carries a part needs."""
 
 
-class Packed(NamedTuple):
+class PackedOutcome(NamedTuple):
     """An end, and the statements that must be committed before it. Each list of them is one transaction."""
 
     end: TaskOutcome
@@ -50,15 +50,19 @@ def encoded_size(part: object) -> int:
     return len(msgspec.json.encode(part))
 
 
-def pack(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> Packed:
+def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> PackedOutcome:
     """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
     plain_size = sum(len(one.content) for one in collector.states.values())
     plain_size += sum(len(one.task.payload) for one in collector.sent)
-    if plain_size <= room and encoded_size((plain := _whole(collector)).end) <= room:
+    if plain_size <= max_bytes and encoded_size((plain := _build_outcome(collector)).end) <= max_bytes:
         return plain
-    end, before = _whole(collector, content_bytes=min(_CONTENT_BYTES, room // 8), payload_bytes=_PAYLOAD_BYTES)
+    end, before = _build_outcome(
+        collector,
+        max_content_bytes=min(_MAX_INLINE_CONTENT_BYTES, max_bytes // 8),
+        max_payload_bytes=_MAX_INLINE_PAYLOAD_BYTES,
+    )
     own = results.stored_id(collector.celery_id)
-    while encoded_size(end) > room:
+    while encoded_size(end) > max_bytes:
         staying = TaskOutcome(
             states=[one for one in end.states if one.id == own],
             members=[one for one in end.members if one.id == own],
@@ -66,7 +70,7 @@ def pack(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> 
             at=end.at,
         )
         # A member that ends before its chord is written would make that look lost.
-        has_room_for_chords = encoded_size(staying) + encoded_size(end.chords) + _CARRIER_BYTES <= room
+        has_room_for_chords = encoded_size(staying) + encoded_size(end.chords) + _CARRIER_BYTES <= max_bytes
         staying.chords = end.chords if has_room_for_chords else []
         moving = [
             *(one for one in end.states if one.id != own),
@@ -74,50 +78,50 @@ def pack(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> 
             *([] if has_room_for_chords else end.chords),
             *end.steps,
         ]
-        parts = list(_parts(moving, end))
+        parts = list(_split_into_parts(moving, end))
         if has_room_for_chords or not end.chords:
             carriers = [writing.build_rows(make_carrier_task(part, headers), by_reference=True) for part in parts]
             first = carriers
         else:
-            carriers = _one_after_the_other(parts, headers)
+            carriers = _chain_carriers(parts, headers)
             first = carriers[:1]
         staying.steps = [step_from_row(row) for row, _ in first]
         if encoded_size(staying) >= encoded_size(end):
             break  # a task that carries it is no smaller
         before += [writes for _, writes in carriers]
         end = staying
-    return Packed(end, before)
+    return PackedOutcome(end, before)
 
 
-def pack_without_limit(collector: OutcomeCollector) -> Packed:
+def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
     """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
-    return _whole(collector)
+    return _build_outcome(collector)
 
 
-def _whole(
-    collector: OutcomeCollector, *, content_bytes: int = results.PIECE_BYTES, payload_bytes: float = math.inf
-) -> Packed:
+def _build_outcome(
+    collector: OutcomeCollector, *, max_content_bytes: int = results.PIECE_BYTES, max_payload_bytes: float = math.inf
+) -> PackedOutcome:
     """Contents and payloads beyond these sizes are written beforehand."""
-    end = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
-    before: list[list[CompanionWrite]] = []
+    outcome = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
+    prior_writes: list[list[CompanionWrite]] = []
     for state in collector.states.values():
         content = state.content
-        if len(content) > content_bytes:
+        if len(content) > max_content_bytes:
             content, pieces = results.split_into_pieces(state.id, content)
-            before += [[piece] for piece in pieces]
-        end.states.append(msgspec.structs.replace(state, content=content))
+            prior_writes += [[piece] for piece in pieces]
+        outcome.states.append(msgspec.structs.replace(state, content=content))
     for sent in collector.sent:
-        is_too_long = len(sent.task.payload) > payload_bytes
+        is_too_long = len(sent.task.payload) > max_payload_bytes
         row, writes = writing.build_rows(sent.task, by_reference=True) if is_too_long else sent.rows
-        before += [writes] if writes else []
+        prior_writes += [writes] if writes else []
         if sent.chord is None:
-            end.steps.append(step_from_row(row))
+            outcome.steps.append(step_from_row(row))
         else:
-            end.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
-    return Packed(end, before)
+            outcome.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
+    return PackedOutcome(outcome, prior_writes)
 
 
-def _one_after_the_other(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> list[OutboxRows]:
+def _chain_carriers(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> list[OutboxRows]:
     """Return the rows of tasks that carry these parts, each of which sends the next."""
     carriers: list[OutboxRows] = []
     for part in reversed(parts):
@@ -126,27 +130,29 @@ def _one_after_the_other(parts: list[TaskOutcome], headers: Mapping[str, Any]) -
     return carriers
 
 
-def _parts(moving: list[Any], of: TaskOutcome) -> Iterator[TaskOutcome]:
-    part, size = TaskOutcome(at=of.at), 0
-    for one in moving:
-        if size and size + encoded_size(one) > AVAILABLE_BYTES:
+def _split_into_parts(items: list[Any], outcome: TaskOutcome) -> Iterator[TaskOutcome]:
+    part, size = TaskOutcome(at=outcome.at), 0
+    for item in items:
+        if size and size + encoded_size(item) > AVAILABLE_BYTES:
             yield part
-            part, size = TaskOutcome(at=of.at), 0
-        lists: dict[type, list[Any]] = {
+            part, size = TaskOutcome(at=outcome.at), 0
+        list_by_type: dict[type, list[Any]] = {
             BackendState: part.states,
             MemberReport: part.members,
             NewChord: part.chords,
             OutboxStep: part.steps,
         }
-        lists[type(one)].append(one)
-        size += encoded_size(one) + 1
+        list_by_type[type(item)].append(item)
+        size += encoded_size(item) + 1
     yield part
 
 
 def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submission:
     """Return the task whose result has this end. `headers` are those of the task that has ended."""
-    about = {"headers": {name: headers[name] for name in ("task", "id")}}
-    return build_any_worker_announcement(about, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id())
+    message_fields = {"headers": {name: headers[name] for name in ("task", "id")}}
+    return build_any_worker_announcement(
+        message_fields, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id()
+    )
 
 
 def unpack_carried_part(end: Mapping[str, Any]) -> TaskOutcome:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.celery.sending.collecting import OutcomeCollector
 
 
-def run_and_attach_completion(
+def run_and_attach_outcome(
     work: Callable[[], object],
     collector: OutcomeCollector,
     headers: Mapping[str, Any],
@@ -46,46 +46,48 @@ def run_and_attach_completion(
             # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
             # further attempts, and its retry is one.
             return build_result(
-                _written(collector, headers, packing.AVAILABLE_BYTES), context.task_id, **continuation_fields(stop)
+                _pack_and_write(collector, headers, packing.AVAILABLE_BYTES),
+                context.task_id,
+                **continuation_fields(stop),
             )
         if encrypted.is_encrypted_run() or not collector.is_empty:
-            _add_to_failure(stop, collector, headers, context)
+            _attach_to_failure(stop, collector, headers, context)
         raise
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     try:  # inside a list, because it will be one level deeper
-        text = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
+        value_json = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
     except (TooLarge, Unfit):
         if keeps_value:
             return [value]  # the runner refuses it, and says why
-        text = b""
-    if len(text) > packing.AVAILABLE_BYTES // 4 and not keeps_value:
-        text = b""
-    if text and encrypted.is_encrypted_run():
-        end = _written(collector, headers, packing.AVAILABLE_BYTES - max_ciphertext_length(len(text)))
-        return build_result(end, context.task_id, **encrypt_to_members(text))
-    end = _written(collector, headers, packing.AVAILABLE_BYTES - len(text))
-    return build_result(end, context.task_id, **({"value": Raw(text)} if text else {}))
+        value_json = b""
+    if len(value_json) > packing.AVAILABLE_BYTES // 4 and not keeps_value:
+        value_json = b""
+    if value_json and encrypted.is_encrypted_run():
+        outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES - max_ciphertext_length(len(value_json)))
+        return build_result(outcome, context.task_id, **encrypt_to_members(value_json))
+    outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES - len(value_json))
+    return build_result(outcome, context.task_id, **({"value": Raw(value_json)} if value_json else {}))
 
 
-def _add_to_failure(
+def _attach_to_failure(
     stop: WorkerFailure | WorkerCancelled, collector: OutcomeCollector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
-    end = _written(collector, headers, packing.AVAILABLE_BYTES)
+    outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():
         stop.details = encrypt_failure_details(stop.details)
     has_next_attempt = getattr(stop, "retryable", False) and context.attempt_number < context.max_attempts
     if not context.effect_uncertain:
-        stop.details = build_result(end, context.task_id, **stop.details or {})
+        stop.details = build_result(outcome, context.task_id, **stop.details or {})
     elif not (has_next_attempt or collector.is_empty):
         # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
-        states = [msgspec.structs.replace(one, secondhand=True) for one in end.states]
-        writing.write(packing.make_carrier_task(msgspec.structs.replace(end, states=states), headers))
+        states = [msgspec.structs.replace(state, secondhand=True) for state in outcome.states]
+        writing.write(packing.make_carrier_task(msgspec.structs.replace(outcome, states=states), headers))
 
 
-def _written(collector: OutcomeCollector, headers: Mapping[str, Any], room: int) -> TaskOutcome:
+def _pack_and_write(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> TaskOutcome:
     """Return the end, once all that it refers to is committed."""
-    end, before = packing.pack(collector, headers, room)
-    for writes in before:
+    outcome, prior_writes = packing.pack(collector, headers, max_bytes)
+    for writes in prior_writes:
         writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)
-    return end
+    return outcome

@@ -16,7 +16,7 @@ from receiver.celery.messages.steps import CHORD_UNLOCK
 from receiver.celery.tracer.task_proxy import TaskProxy
 
 
-class _Recorder(Producer):  # type: ignore[misc]  # - kombu ships no types
+class _RecordingProducer(Producer):  # type: ignore[misc]  # - kombu ships no types
     """Keeps the request that a message would lead to, and sends nothing."""
 
     def __init__(self, connection: Any) -> None:
@@ -30,7 +30,7 @@ class _Recorder(Producer):  # type: ignore[misc]  # - kombu ships no types
 def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
     """Return the request for `trace`, with all that the sender's hooks and signals add to a task."""
     with celery.connection_for_write() as connection:
-        recorder = _Recorder(connection)
+        recorder = _RecordingProducer(connection)
         celery.tasks[CHORD_UNLOCK].apply_async(
             (group_id, callback), producer=recorder, add_to_parent=False, argsrepr=repr((group_id, callback.name))
         )

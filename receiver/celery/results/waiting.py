@@ -17,9 +17,9 @@ from receiver.records.results.awaited import write_awaited
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-_IDS_MOST: Final = 200
+_MAX_IDS: Final = 200
 """The limit of one INSERT. A larger group only names its last members, because those decide when the wait ends."""
-_AFTER_FAILURE_S: Final = 60.0
+_PAUSE_AFTER_FAILURE_S: Final = 60.0
 """A failure closes its connection, so a reader that may not write must not try in each call."""
 
 
@@ -29,16 +29,16 @@ class WaitHint:
     _paused_until: ClassVar[float] = 0.0
 
     def __init__(self) -> None:
-        self._is_announced = False
+        self._is_written = False
 
     def write_once(self, result_ids: Collection[str]) -> None:
         """Say that these stored ids are still missing. If that fails, their values come with the next batch."""
-        if self._is_announced or len(result_ids) > _IDS_MOST or time.monotonic() < WaitHint._paused_until:
+        if self._is_written or len(result_ids) > _MAX_IDS or time.monotonic() < WaitHint._paused_until:
             return
-        self._is_announced = True
-        connections = own_connection.get_pool()
+        self._is_written = True
+        pool = own_connection.get_pool()
         try:
             # Like `alone.commit`, but a hint is not worth waiting for the end of an outage.
-            Context().run(connections.send, None, OperationalError, [write_awaited(result_ids)])
-        except (OperationalError, connections.error):
-            WaitHint._paused_until = time.monotonic() + _AFTER_FAILURE_S
+            Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
+        except (OperationalError, pool.error):
+            WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

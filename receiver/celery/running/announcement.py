@@ -35,58 +35,60 @@ _NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
 class AnnouncementRun(TracedRun):
     """A run that does not call its task."""
 
-    def announce(self, end: Mapping[str, Any]) -> None:
+    def announce(self, outcome: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
         with self._propagating_first_sent():
-            self._announce(end, known={states.SUCCESS, states.FAILURE})
+            self._announce(outcome, final_states={states.SUCCESS, states.FAILURE})
 
-    def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
+    def announce_with_backend(self, outcome: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
         """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
-        if end.get(COMMITTED):
+        if outcome.get(COMMITTED):
             self._request_dict.update(callbacks=None, chain=None, chord=None)
         steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
-        with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(end.get("key")):
-            self._announce(end, known={states.SUCCESS})
-        if end.get(COMMITTED) and self._stores_result:  # with `ignore_result`, only a hook can have stored a state
+        with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(outcome.get("key")):
+            self._announce(outcome, final_states={states.SUCCESS})
+        if outcome.get(COMMITTED) and self._stores_result:  # with `ignore_result`, only a hook can have stored a state
             collector.states.pop(stored_id(self._request.id), None)
 
-    def _announce(self, end: Mapping[str, Any], *, known: Collection[str]) -> None:
+    def _announce(self, outcome: Mapping[str, Any], *, final_states: Collection[str]) -> None:
         """A failure is not announced if the task has one of the `known` states."""
         task, request = self._task, self._request
-        if end["state"] == "SUCCEEDED":
-            self._succeed(values.decode_return_value(end, task.app.conf))
-        elif self._stores_result and self._stored_state() in known:
+        if outcome["state"] == "SUCCEEDED":
+            self._announce_success(values.decode_return_value(outcome, task.app.conf))
+        elif self._stores_result and self._stored_state() in final_states:
             # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
             # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
             if collecting.current_collector() is not None and self._request_dict.get("chord"):
-                task.backend.on_chord_part_return(Context(self._request_dict), states.FAILURE, _lost(end))
-        elif "error" in end:
-            error = failures.restore_exception(end, task)
+                task.backend.on_chord_part_return(
+                    Context(self._request_dict), states.FAILURE, _worker_lost_error(outcome)
+                )
+        elif "error" in outcome:
+            error = failures.restore_exception(outcome, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
                 self._fail(error)
             else:
                 self._trace(partial(_raise, error), propagate=False)
-        elif "signal" in end:
+        elif "signal" in outcome:
             request.time_start = time.time()  # or Celery would wait until the task begins
-            request.terminate(_NO_POOL, end["signal"])
-        elif end["state"] == "CANCELLED" or end["code"] == REVOKED:
+            request.terminate(_NO_POOL, outcome["signal"])
+        elif outcome["state"] == "CANCELLED" or outcome["code"] == REVOKED:
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()
-        elif end["code"] == "EXECUTION_DEADLINE":
+        elif outcome["code"] == "EXECUTION_DEADLINE":
             self._time_out()
         else:
-            self._fail(_lost(end))
+            self._fail(_worker_lost_error(outcome))
 
-    def _succeed(self, value: object) -> None:
+    def _announce_success(self, value: object) -> None:
         try:
             self._trace(lambda *_, **__: value)
         except EncodeError as error:  # a next step cannot take the value, so Celery fails the task
             self._trace(partial(_raise, error), propagate=False)
 
 
-def _lost(end: Mapping[str, Any]) -> Exception:
-    error: Exception = WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")
+def _worker_lost_error(outcome: Mapping[str, Any]) -> Exception:
+    error: Exception = WorkerLostError(f"the task is {outcome['state']} in Orbit: {outcome['code']}")
     return error
 
 

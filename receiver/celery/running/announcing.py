@@ -17,7 +17,7 @@ from receiver.celery.messages.conversion import (
     routed_queue_of,
 )
 from receiver.celery.results import chords, packing
-from receiver.celery.results.reporting import run_and_attach_completion
+from receiver.celery.results.reporting import run_and_attach_outcome
 from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.collecting import OutcomeCollector
@@ -40,48 +40,50 @@ CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 
 async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
     """Send the announcement of a result, in the transaction that stores it. `has_backend` is about ours."""
-    end: dict[str, object] = {"state": event.state, "code": event.error_code}
+    outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
-        end |= values.from_json_text(event.result or "null")
+        outcome |= values.from_json_text(event.result or "null")
     elif event.error_code == REVOKED and event.result:
-        end |= json.loads(event.result)  # the signal that has terminated the task
-    message = await _message_of(tx, event)
+        outcome |= json.loads(event.result)  # the signal that has terminated the task
+    message = await _read_original_message(tx, event)
     if has_backend:
-        end |= {"key": event.key, "at": event.occurred_at.isoformat()}
+        outcome |= {"key": event.key, "at": event.occurred_at.isoformat()}
         if message is None and "id" in event.labels:
             # A restore has removed the message. Its chain is lost with it, but its state can still be right.
-            about = {
+            message_fields = {
                 "headers": {"task": task.name, "id": event.labels["id"]},
                 "queue": routed_queue_of(task.app, task.name),
             }
-            message = large.placeholder_message(about)
+            message = large.placeholder_message(message_fields)
     if message is not None:
-        made = build_announcement(message, **end)
-        for statement in writing.build_statements(require_our_backend(made, message["queue"]) if has_backend else made):
+        announcement = build_announcement(message, **outcome)
+        for statement in writing.build_statements(
+            require_our_backend(announcement, message["queue"]) if has_backend else announcement
+        ):
             await tx.execute(statement)
 
 
-async def _message_of(tx: Transaction, event: Event) -> Message | None:
+async def _read_original_message(tx: Transaction, event: Event) -> Message | None:
     for (request,) in await tx.fetch(REQUEST_OF_KEY, {"key": event.key}):
-        sent = decode_request(request, event.queue_id)
-        if sent.payload_version == PAYLOAD_VERSION:
-            message: Message = json.loads(bytes(sent.payload))
+        submission = decode_request(request, event.queue_id)
+        if submission.payload_version == PAYLOAD_VERSION:
+            message: Message = json.loads(bytes(submission.payload))
             return message
     return None
 
 
 def run_with_backend(task: Any, message: Message, context: TaskContext) -> object:
     """Run an announcement, and return the result with its end. Raises WorkerFailure."""
-    end = message["end"]
-    at = datetime.fromisoformat(end["at"]) if "at" in end else None
-    collector = OutcomeCollector(context.task_id, message["headers"]["id"], secondhand=True, at=at)
+    outcome = message["end"]
+    ended_at = datetime.fromisoformat(outcome["at"]) if "at" in outcome else None
+    collector = OutcomeCollector(context.task_id, message["headers"]["id"], secondhand=True, at=ended_at)
 
     def announce() -> None:
         # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
-        key = end.get("key") or context.key or context.task_id
-        AnnouncementRun(task, message).announce_with_backend(end, key, collector)
+        key = outcome.get("key") or context.key or context.task_id
+        AnnouncementRun(task, message).announce_with_backend(outcome, key, collector)
 
-    return run_and_attach_completion(announce, collector, message["headers"], context)
+    return run_and_attach_outcome(announce, collector, message["headers"], context)
 
 
 def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> object:
@@ -95,7 +97,7 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     key = context.key or context.task_id
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
-    return run_and_attach_completion(
+    return run_and_attach_outcome(
         lambda: chords.finish_chord(celery, message, collector, key), collector, message["headers"], context
     )
 
@@ -107,8 +109,8 @@ def _is_callback_due(chord: str, key: str) -> bool:
     application's database, which may know only some of them until a replay has brought the others back.
     """
     rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
-    state, own_key = rows[0] if rows else (JoinState.UNKNOWN, None)
-    is_sent_again = own_key not in {key, None}  # the members are then those of the new run
+    state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)
+    is_sent_again = stored_key not in {key, None}  # the members are then those of the new run
     if is_sent_again or state not in {JoinState.RELEASED, JoinState.CLOSED}:
         raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
     return bool(state == JoinState.RELEASED)

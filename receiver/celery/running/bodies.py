@@ -27,7 +27,7 @@ def wrap_task_handler(run: Handler) -> Handler:
 
     def run_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))
-        text = _read(reference[REFERENCE_FIELD], context)
+        text = _read_message(reference[REFERENCE_FIELD], context)
         if text is None:
             # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
             with outages.wait_during_task(context):
@@ -43,7 +43,7 @@ def wrap_announcement_handler(announce: Handler) -> Handler:
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))
-        text = _read(reference[REFERENCE_FIELD], context)
+        text = _read_message(reference[REFERENCE_FIELD], context)
         message = large.placeholder_for_missing(reference) if text is None else parse_stored_message(text)
         message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
         return announce(Raw(json.dumps(message).encode()), context)
@@ -51,17 +51,17 @@ def wrap_announcement_handler(announce: Handler) -> Handler:
     return announce_large
 
 
-def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
+def _read_message(location: Mapping[str, Any], context: TaskContext) -> bytes | None:
     """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
     try:
         with outages.wait_during_task(context):
-            rows = own_connection.fetch(READ_PARTS, {"sha256": stored["sha256"]})
+            rows = own_connection.fetch(READ_PARTS, {"sha256": location["sha256"]})
     except OperationalError as error:
-        _log.warning("large message not read", key=stored["key"], reason=str(error))
+        _log.warning("large message not read", key=location["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run
     text = b"".join(part for (part,) in rows)
-    if large.digest_of(stored["key"], text) != stored["sha256"]:
+    if large.digest_of(location["key"], text) != location["sha256"]:
         todo = "restore its rows of receiver_bodies and retry the task, or send it again"
-        _log.error("large message missing", key=stored["key"], todo=todo)
+        _log.error("large message missing", key=location["key"], todo=todo)
         return None
     return text

@@ -21,29 +21,33 @@ from receiver.celery.sending import blocks
 from receiver.celery.tracer import aio_pool, awaiting
 from receiver.receipts.deferred_tasks import is_deferring_tasks
 
-_BEFORE_COMMIT: Final = (
+_BEFORE_COMMIT_WARNING: Final = (
     "task_always_eager runs %s now, before the commit of %s. On another session or connection, the task cannot see"
     " that transaction's rows, and waits for its locks. Turn task_always_eager off, and call"
     " receiver.testing.run_tasks_sync after the commit."
 )
 
-_prepared: Final[WeakSet[Any]] = WeakSet()
+_prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 _standard_log: Final = logging.getLogger("receiver.celery")  # a test has the application's logging, not ours
 
 
 @contextmanager
-def eager_call(applied: Any, args: Any, kwargs: Any, options: Mapping[str, object]) -> Iterator[None]:
+def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str, object]) -> Iterator[None]:
     """Surround `apply` of a task, a chain or a chord whose app has our transport. Raises InvalidConfiguration."""
-    celery = applied.app
+    celery = task_or_canvas.app
     # A search among the arguments evaluates lazy objects, so it is only made if it can find an encrypted task.
-    carried = [applied, dict(options), (args, kwargs) if encrypted.has_encrypted_tasks(celery) else None]
-    with encrypted.track_eager_call(celery, applied.name, options.get(ENCRYPTED), carried):
-        if isinstance(applied, Signature):  # each of its tasks comes here too
+    searched_values = [task_or_canvas, dict(options), (args, kwargs) if encrypted.has_encrypted_tasks(celery) else None]
+    with encrypted.track_eager_call(celery, task_or_canvas.name, options.get(ENCRYPTED), searched_values):
+        if isinstance(task_or_canvas, Signature):  # each of its tasks comes here too
             yield
             return
-        _prepare(celery)
-        awaiting.prepare_hooks(applied)  # a test may have mocked them during an earlier call
-        name = celery.signature(kwargs["task"]).task if applied.name in MAP_TASKS and kwargs else applied.name
+        _prepare_all_tasks(celery)
+        awaiting.prepare_hooks(task_or_canvas)  # a test may have mocked them during an earlier call
+        name = (
+            celery.signature(kwargs["task"]).task
+            if task_or_canvas.name in MAP_TASKS and kwargs
+            else task_or_canvas.name
+        )
         if celery.conf.task_always_eager:
             _warn_before_commit(name)
         token = awaiting.EAGER_TASK_NAME.set(name)
@@ -57,19 +61,19 @@ def _warn_before_commit(name: str) -> None:
     """The task cannot be put off until the commit, because `.delay()` returns its outcome."""
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():
-            _standard_log.warning(_BEFORE_COMMIT, name, "once")
+            _standard_log.warning(_BEFORE_COMMIT_WARNING, name, "once")
     elif not block.has_warned_of_eager and block.has_transaction():
         block.has_warned_of_eager = True
-        _standard_log.warning(_BEFORE_COMMIT, name, "the session or connection of joining()")
+        _standard_log.warning(_BEFORE_COMMIT_WARNING, name, "the session or connection of joining()")
 
 
-def _prepare(celery: Any) -> None:
+def _prepare_all_tasks(celery: Any) -> None:
     """Prepare all tasks, because Celery calls errbacks and the tasks of maps without `apply`."""
     aio_pool.bypass_tracer()
-    for task in [task for task in celery.tasks.values() if task not in _prepared]:
+    for task in [task for task in celery.tasks.values() if task not in _prepared_tasks]:
         if not inspect.isroutine(task.run):
             continue  # a test has mocked it, and would remove our wrapper with its mock
-        _prepared.add(task)
+        _prepared_tasks.add(task)
         awaiting.prepare_task(task)
         if is_exactly_once(task) and takes_tx(task.run):
             name = awaiting.function_attribute_of(task)

@@ -22,22 +22,22 @@ _TASK_MODULE: Final = "celery.app.task"
 def install() -> None:
     """Wrap `apply` now, or as soon as Celery defines it."""
     if _TASK_MODULE in sys.modules:
-        _wrap_all()
+        _patch_apply_methods()
     else:
         sys.meta_path.insert(0, _Finder())
 
 
 @cache
-def _wrap_all() -> None:
+def _patch_apply_methods() -> None:
     from celery.canvas import Signature
 
     task_class = import_module(_TASK_MODULE).Task
-    task_class.apply = _wrap(task_class.apply)
+    task_class.apply = _wrap_apply(task_class.apply)
     for canvas_class in (Signature.TYPES["chain"], Signature.TYPES["chord"]):  # they pass values between their tasks
-        canvas_class.apply = _wrap(canvas_class.apply)
+        canvas_class.apply = _wrap_apply(canvas_class.apply)
 
 
-def _wrap(original: Callable[..., object]) -> Callable[..., object]:
+def _wrap_apply(original: Callable[..., object]) -> Callable[..., object]:
     @wraps(original)
     def apply(self: Any, args: Any = None, kwargs: Any = None, *more: object, **options: object) -> object:
         from receiver.celery.apps import uses_our_transport
@@ -82,4 +82,4 @@ class _Loader:
     def exec_module(self, module: ModuleType) -> None:
         module.__loader__ = self._spec.loader = self._original
         self._original.exec_module(module)
-        _wrap_all()
+        _patch_apply_methods()

@@ -27,7 +27,7 @@ from receiver.celery.tracer.run import IGNORED, REQUEUED, RETRIED, TracedRun, pa
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
 
-_REQUEUES_AT_ONCE: Final = 10
+_REQUEUES_WITHOUT_PAUSE: Final = 10
 
 
 class TaskExecution(TracedRun):
@@ -45,10 +45,10 @@ class TaskExecution(TracedRun):
             if concurrency_key_of(celery, self._message) is None:
                 return
         except InvalidRequest as error:
-            self._name_links(steps.lineage_of(self._message, key))
+            self._assign_link_ids(steps.lineage_of(self._message, key))
             with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
                 self._fail(error)
-            raise self._end_after(states.FAILURE, error) from error
+            raise self._translate_failure(states.FAILURE, error) from error
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
         # Without details, its history would say that it has paused for a deploy.
@@ -59,63 +59,65 @@ class TaskExecution(TracedRun):
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
-        soft_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
+        soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
         args = errbacks.restore_arguments(
             task, self._request_dict, request.args
         )  # a deploy can have removed exactly_once
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)
-        following = partial(self._tracking_steps, key, context.task_id)
-        self._name_links(lineage)
+        tracking_steps = partial(self._tracking_steps, key, context.task_id)
+        self._assign_link_ids(lineage)
         kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)
         try:
             with (
-                following(),
+                tracking_steps(),
                 self._propagating_first_sent(context.key),
                 defer_successors(self._request_dict) as successors,
-                time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
+                time_limits(soft_limit_s, self._hard_limit_s, SoftTimeLimitExceeded),
             ):
-                value, info, runtime, text = trace.trace_task(task, request.id, args, kwargs, self._request_dict)
+                value, info, runtime, value_repr = trace.trace_task(task, request.id, args, kwargs, self._request_dict)
         except GaveWay:
             if (collector := collecting.current_collector()) is not None:
                 # A task that has caught the stop may have retried or replaced itself, but it goes on from here.
                 collector.sent, collector.members = [], []
-            with following(), self._propagating_first_sent(context.key):
+            with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED) from None
         except TimeLimitReached as error:
             receipts.note_failure()
-            with following():  # it calls the errbacks
+            with tracking_steps():  # it calls the errbacks
                 self._time_out()
-            exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
-            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.failure_details(exceeded)) from None
+            exceeded = TimeLimitExceeded(self._hard_limit_s).with_traceback(error.__traceback__)
+            raise WorkerFailure(
+                "TIME_LIMIT_EXCEEDED", self._should_requeue, failures.failure_details(exceeded)
+            ) from None
         if not info:
-            request.on_success((False, text, runtime))
+            request.on_success((False, value_repr, runtime))
             return value
-        with following():
+        with tracking_steps():
             request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
-        if info.state == states.REJECTED and self._requeue:
-            with following(), self._propagating_first_sent(context.key):
+        if info.state == states.REJECTED and self._should_requeue:
+            with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
         # A hook that raises after a failure has changed nothing about the task's work, unless it has sent a retry.
         own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
         if own_error is not None and value.internal and (not self._stores_result or self._has_outcome()):
-            raise self._end_after(states.FAILURE, own_error)
+            raise self._translate_failure(states.FAILURE, own_error)
         if info.state == states.FAILURE and value.internal and collecting.collector_if_task_ended() is None:
             if successors:  # they go on with the work, so a person's retry would double it
                 raise Withdrawn(RETRIED, failures.failure_details(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
-        with following():
-            end = self._end_after(info.state, info.retval)
-        raise end
+        with tracking_steps():
+            failure = self._translate_failure(info.state, info.retval)
+        raise failure
 
-    def _name_links(self, lineage: steps.Lineage) -> None:
+    def _assign_link_ids(self, lineage: steps.Lineage) -> None:
         if collecting.current_collector() is not None:
             steps.freeze_nested_links(self._task.app, self._request_dict, lineage.link_id_seed)
 
-    def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
+    def _translate_failure(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
         """Return what a task's exception means to Orbit. `state` is that of the tracer."""
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
@@ -123,7 +125,7 @@ class TaskExecution(TracedRun):
             return Withdrawn(
                 RETRIED, failures.failure_details(error.exc if isinstance(error.exc, Exception) else error)
             )
-        failure = DeclaredFailure(error, retryable=self._requeue)
+        failure = DeclaredFailure(error, retryable=self._should_requeue)
         failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():
             self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
@@ -138,14 +140,15 @@ class TaskExecution(TracedRun):
 
     def _send_again(self, lineage: steps.Lineage, *, has_run: bool = True) -> None:
         """Send the message again as a new task, because the attempts of one task would come to an end."""
-        count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
-        sent = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
-        again = build_submission(
-            self._task.app, self._message | {steps.REQUEUES_FIELD: count, **sent, **lineage.as_message_fields()}
+        requeue_count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
+        first_sent_fields = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
+        submission = build_submission(
+            self._task.app,
+            self._message | {steps.REQUEUES_FIELD: requeue_count, **first_sent_fields, **lineage.as_message_fields()},
         )
-        pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
-        again = again._replace(options=again.options | {"not_before": None, "delay_s": pause_s})
+        pause_s = failures.REQUEUE_PAUSE_S if requeue_count > _REQUEUES_WITHOUT_PAUSE else 0
+        submission = submission._replace(options=submission.options | {"not_before": None, "delay_s": pause_s})
         if (collector := collecting.current_collector()) is None:
-            write(again)
+            write(submission)
         else:
-            collector.add(again, build_rows(again), self._message["headers"])
+            collector.add(submission, build_rows(submission), self._message["headers"])

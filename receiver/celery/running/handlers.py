@@ -24,7 +24,7 @@ from receiver.celery.messages.conversion import (
 from receiver.celery.other_backends import django_results
 from receiver.celery.other_backends.reporting import run_without_collecting
 from receiver.celery.results import packing
-from receiver.celery.results.reporting import run_and_attach_completion
+from receiver.celery.results.reporting import run_and_attach_outcome
 from receiver.celery.running import announcing
 from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.running.execution import TaskExecution
@@ -58,7 +58,7 @@ class Handlers:
 
     def run(self, payload: Raw, context: TaskContext) -> object:
         """Run a message that the gate has let through, and return the result for Orbit."""
-        message = self._message_in(payload)
+        message = self._parse_message(payload)
         task, headers = self._task_of(message), message["headers"]
         keeps_value = task.name in self.keeps_value
 
@@ -73,13 +73,13 @@ class Handlers:
             ):  # only now, because a run checks the content type
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
-            return value if keeps_value else _if_it_fits(task, value)
+            return value if keeps_value else _json_copy_if_it_fits(task, value)
 
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if not self.has_our_backend(task):
                 return run_without_collecting(work, context)
             collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
-            return run_and_attach_completion(work, collector, headers, context, keeps_value=keeps_value)
+            return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
         """Run the `exactly_once` body of a message that `run` has handed back."""
@@ -93,7 +93,7 @@ class Handlers:
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
         """Tell Celery of an end that its tracer has not seen."""
-        message = self._message_in(payload)
+        message = self._parse_message(payload)
         ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))  # so that another attempt sends no callback twice
         task = self._task_of(message)
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
@@ -104,8 +104,8 @@ class Handlers:
 
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
         """Run the task of a chord, or one that carries a part of an end."""
-        message = self._message_in(payload)
-        with outages.wait_during_task(context), encrypted.track_run(message), _needing_keys():
+        message = self._parse_message(payload)
+        with outages.wait_during_task(context), encrypted.track_run(message), _translating_decryption_errors():
             return announcing.run_for_any_worker(self._celery, message, context)
 
     def announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
@@ -117,9 +117,9 @@ class Handlers:
         """A task can have another result backend than its app."""
         return self._has_backend and isinstance(task.backend, backend.Backend)
 
-    def _message_in(self, payload: Raw) -> Message:
+    def _parse_message(self, payload: Raw) -> Message:
         """Raises WorkerFailure."""
-        with _needing_keys():
+        with _translating_decryption_errors():
             return encrypted.mark_if_task_is_encrypted(self._celery, parse_and_decrypt_message(bytes(payload)))
 
     def _task_of(self, message: Message) -> Any:
@@ -129,7 +129,7 @@ class Handlers:
         return task
 
 
-def _if_it_fits(task: Any, value: object) -> Raw | None:
+def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
     """Celery allows any value, and Orbit only keeps this copy for the pages."""
     with suppress(Unfit, TooLarge):
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
@@ -143,7 +143,7 @@ def _if_it_fits(task: Any, value: object) -> Raw | None:
 
 
 @contextmanager
-def _needing_keys() -> Iterator[None]:
+def _translating_decryption_errors() -> Iterator[None]:
     """For a block that has no effect. A task's version names one key, but the task of a chord can need others."""
     try:
         yield

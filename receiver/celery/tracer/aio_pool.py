@@ -23,16 +23,18 @@ from receiver.celery.tracer.closure import wrap_task_function
 
 def bypass_tracer() -> None:
     """Call this before a tracer is built. Apps with another transport keep the library's tracer."""
-    if (replacement := getattr(sys.modules.get("celery_aio_pool"), "build_async_tracer", None)) is not None:
-        _redirect(replacement)
+    if (library_function := getattr(sys.modules.get("celery_aio_pool"), "build_async_tracer", None)) is not None:
+        _redirect(library_function)
 
 
 @cache
-def _redirect(replacement: FunctionType) -> None:
+def _redirect(library_function: FunctionType) -> None:
     """Change the function itself, because a wrapper such as Sentry's keeps it, and the library can install it again."""
-    build = partial(_build, _celerys_builder(), _copy_of(replacement, replacement.__globals__))
-    replacement.__defaults__, replacement.__kwdefaults__ = None, {"receiver_build": build}
-    replacement.__code__ = _forward.__code__
+    build = partial(
+        _build_tracer, _load_celery_builder(), _copy_function(library_function, library_function.__globals__)
+    )
+    library_function.__defaults__, library_function.__kwdefaults__ = None, {"receiver_build": build}
+    library_function.__code__ = _forward.__code__
 
 
 def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: object) -> object:
@@ -40,25 +42,27 @@ def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: obj
     return receiver_build(*args, **kwargs)
 
 
-def _build(of_celery: Any, of_library: Any, name: str, task: Any, *args: object, **kwargs: object) -> object:
+def _build_tracer(
+    celery_builder: Any, library_builder: Any, name: str, task: Any, *args: object, **kwargs: object
+) -> object:
     if not uses_our_transport(task.app):
-        return of_library(name, task, *args, **kwargs)
-    tracer = of_celery(name, task, *args, **kwargs)
+        return library_builder(name, task, *args, **kwargs)
+    tracer = celery_builder(name, task, *args, **kwargs)
     # The library also awaits a coroutine that a plain function returns.
     awaiting.share_request(task)
     wrap_task_function(tracer, lambda call: awaiting.await_if_coroutine(call()))
     return tracer
 
 
-def _celerys_builder() -> Callable[..., object]:
+def _load_celery_builder() -> Callable[..., object]:
     """Return Celery's `build_tracer`. The application has overwritten it, so its module is executed once more."""
     spec = trace.__spec__
     module = module_from_spec(spec)
     spec.loader.exec_module(module)
-    return partial(_copy_of(inspect.unwrap(module.build_tracer), vars(trace)), Info=trace.TraceInfo)
+    return partial(_copy_function(inspect.unwrap(module.build_tracer), vars(trace)), Info=trace.TraceInfo)
 
 
-def _copy_of(function: Any, its_globals: dict[str, Any]) -> FunctionType:
-    copy = FunctionType(function.__code__, its_globals, argdefs=function.__defaults__)
+def _copy_function(function: Any, function_globals: dict[str, Any]) -> FunctionType:
+    copy = FunctionType(function.__code__, function_globals, argdefs=function.__defaults__)
     copy.__kwdefaults__ = function.__kwdefaults__
     return copy

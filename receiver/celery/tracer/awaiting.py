@@ -24,7 +24,7 @@ from celery.utils.threads import get_ident
 from orbit.sdk.usercode.functions import was_awaited
 from receiver.celery.messages.conversion import is_exactly_once
 
-_NOT_AWAITED: Final = """\
+_NOT_AWAITED_MESSAGE: Final = """\
 the async task {} has not run, because `__call__` of its base class returns the coroutine without awaiting it. Give the
 task a base class with an `async def __call__`, or move the work of `__call__` into the task. For Flask, that is:
 
@@ -33,35 +33,35 @@ task a base class with an `async def __call__`, or move the work of `__call__` i
         with flask_app.app_context():
             ..."""
 
-_INLINE_CALLERS: Final = ("celery.app.builtins", "celery.backends.base")
+_INLINE_CALLER_MODULES: Final = ("celery.app.builtins", "celery.backends.base")
 """These modules call a map's item and an errback, which have no request of their own."""
-_WRAPPERS: Final = ("celery.", "sentry_sdk.", __name__)
+_WRAPPER_MODULES: Final = ("celery.", "sentry_sdk.", __name__)
 _HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
-_HOOK_CALLERS: Final = ("celery.", "receiver.celery.")
+_HOOK_CALLER_MODULES: Final = ("celery.", "receiver.celery.")
 
 EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
 """The name of the task that is called eagerly."""
-_CALLER: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
+_WAITING_THREAD: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
 """Celery's id of the thread that waits for the running coroutine. The list is empty once that has ended."""
-_prepared: Final[WeakSet[Any]] = WeakSet()
+_prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 
 
 def prepare_task(task: Any) -> None:
     """Let Celery's calls of an async task or hook await it. Plain ones stay as they are. Call this before tracing."""
-    if task in _prepared:
+    if task in _prepared_tasks:
         return
-    _prepared.add(task)
+    _prepared_tasks.add(task)
     prepare_hooks(task)
     name = function_attribute_of(task)
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
     if not cls.__call__.__module__.startswith("celery."):  # `task_has_custom` also counts a worker's own patch
-        cls.__call__ = _awaiting_call(cls.__call__)
-    elif (cell := _cell_of_pydantic(function)) is not None:
-        cell.cell_contents = _awaiting(task, cell.cell_contents)
+        cls.__call__ = _wrap_custom_call(cls.__call__)
+    elif (cell := _find_pydantic_cell(function)) is not None:
+        cell.cell_contents = _wrap_function(task, cell.cell_contents)
     else:
-        setattr(task, name, _awaiting(task, function))
+        setattr(task, name, _wrap_function(task, function))
     share_request(task)
 
 
@@ -70,39 +70,39 @@ def prepare_hooks(task: Any) -> None:
     for name in _HOOKS:
         hook = getattr(task, name)
         if (inspect.ismethod(hook) or inspect.isfunction(hook)) and _may_be_async(hook, set()):
-            _await_hook(task, name)
+            _wrap_hook(task, name)
 
 
 def share_request(task: Any) -> None:
     """Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several."""
-    task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _ident
+    task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _request_thread_id
 
 
-def _await_hook(task: Any, name: str) -> None:
+def _wrap_hook(task: Any, name: str) -> None:
     """Let Celery's calls of a hook await it, so that its exception reaches Celery as that of a plain hook does."""
-    of_instance = vars(task).get(name)
+    instance_hook = vars(task).get(name)
 
     class Awaiting(partial[object]):
         """A partial, because `iscoroutinefunction` looks through one."""
 
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - documented
-            value = (of_instance or _method_of(task, name))(*args, **kwargs)
-            return await_if_coroutine(value) if caller.startswith(_HOOK_CALLERS) else value
+            value = (instance_hook or _bound_class_attribute(task, name))(*args, **kwargs)
+            return await_if_coroutine(value) if caller.startswith(_HOOK_CALLER_MODULES) else value
 
     setattr(task, name, Awaiting(getattr(task, name)))
     share_request(task)
 
 
-def _method_of(task: Any, name: str) -> Any:
+def _bound_class_attribute(task: Any, name: str) -> Any:
     """Look it up for each call, because a test can patch the class at any time."""
-    found = inspect.getattr_static(task.__class__, name)
-    return found.__get__(task, task.__class__) if hasattr(found, "__get__") else found
+    attribute = inspect.getattr_static(task.__class__, name)
+    return attribute.__get__(task, task.__class__) if hasattr(attribute, "__get__") else attribute
 
 
 def await_if_coroutine(value: object) -> object:
     """Return the value of a coroutine that has not started, and any other value as it is."""
-    return _await(value) if is_unstarted_coroutine(value) else value
+    return _run_to_completion(value) if is_unstarted_coroutine(value) else value
 
 
 def function_attribute_of(task: Any) -> str:
@@ -128,7 +128,7 @@ def _may_be_async(function: Any, seen: set[int]) -> bool:
     return inspect.iscoroutinefunction(function) or any(_may_be_async(wrapped, seen) for wrapped in inner)
 
 
-def _cell_of_pydantic(function: Any) -> CellType | None:
+def _find_pydantic_cell(function: Any) -> CellType | None:
     """Return where the wrapper of `pydantic=True` keeps the task's function, whose value it must get."""
     if getattr(function, "__globals__", {}).get("__name__") != "celery.app.base":
         return None
@@ -144,14 +144,14 @@ def _claim_call(task: Any) -> bool:
         return request.is_eager or not is_exactly_once(task)  # the receiver refuses the coroutine of a body
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")
-        if module in _INLINE_CALLERS:
+        if module in _INLINE_CALLER_MODULES:
             return True
-        if not module.startswith(_WRAPPERS):
+        if not module.startswith(_WRAPPER_MODULES):
             break
     return False
 
 
-def _awaiting(task: Any, function: Callable[..., object]) -> Callable[..., object]:
+def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., object]:
     class Awaiting(partial[object]):
         """A partial, because `iscoroutinefunction` looks through one, and a caller may ask that about `run`."""
 
@@ -163,7 +163,7 @@ def _awaiting(task: Any, function: Callable[..., object]) -> Callable[..., objec
     return update_wrapper(Awaiting(function), function)
 
 
-def _awaiting_call(original: Callable[..., Any]) -> Callable[..., object]:
+def _wrap_custom_call(original: Callable[..., Any]) -> Callable[..., object]:
     @wraps(original)
     def call(task: Any, /, *args: object, **kwargs: object) -> object:
         is_from_celery = _claim_call(task)
@@ -171,23 +171,23 @@ def _awaiting_call(original: Callable[..., Any]) -> Callable[..., object]:
         if not (is_from_celery and is_unstarted_coroutine(value)):
             return value
         if _may_be_async(original, set()):
-            return _await(value)
+            return _run_to_completion(value)
         value.close()  # now, it would run after the COMMIT or outside of the lock that `__call__` may have
-        raise TypeError(_NOT_AWAITED.format(task.name))
+        raise TypeError(_NOT_AWAITED_MESSAGE.format(task.name))
 
     return call
 
 
-def _await(value: Any) -> object:
-    run, caller = _choose_runner(), [_ident()]
-    token = _CALLER.set(caller)
+def _run_to_completion(value: Any) -> object:
+    run, waiting_thread = _choose_runner(), [_request_thread_id()]
+    token = _WAITING_THREAD.set(waiting_thread)
     try:
         while is_unstarted_coroutine(value):
             value = run(value)
         return value
     finally:
-        caller.clear()
-        _CALLER.reset(token)
+        waiting_thread.clear()
+        _WAITING_THREAD.reset(token)
 
 
 def _choose_runner() -> Callable[[Any], object]:
@@ -204,5 +204,5 @@ def _choose_runner() -> Callable[[Any], object]:
     return caller_thread.run_coroutine
 
 
-def _ident() -> object:
-    return next(iter(_CALLER.get() or ()), None) or get_ident()
+def _request_thread_id() -> object:
+    return next(iter(_WAITING_THREAD.get() or ()), None) or get_ident()

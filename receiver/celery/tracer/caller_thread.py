@@ -23,7 +23,7 @@ from receiver.celery.tracer import loops
 
 def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     """Like `loops.run`. A caller with a running loop, such as an async view, passes on the thread that serves it."""
-    call = _Call(coroutine)
+    call = _CoroutineCall(coroutine)
     if asyncio._get_running_loop() is not None:  # noqa: SLF001
         return call.wait()
 
@@ -36,7 +36,7 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
         call.cancel()  # after an interrupt of the caller, nobody would serve the task
 
 
-class _Call:
+class _CoroutineCall:
     """Takes asgiref's executor along to another thread, which asgiref only does for threads that it has started."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:

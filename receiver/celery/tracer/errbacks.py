@@ -26,36 +26,38 @@ from receiver.celery.messages import concurrency, values
 from receiver.celery.messages.conversion import is_exactly_once, is_wrapped_in_once
 from receiver.celery.tracer.task_proxy import TaskProxy
 
-_EXCEPTION: Final = "errback_exception"
+_EXCEPTION_HEADER: Final = "errback_exception"
 """The header that has the exception. Among the arguments, its message stands in for it."""
-_ARGUMENTS: Final = ("args", "kwargs")
-_CANVAS: Final = ("chain", "chord", "callbacks", "errbacks", "options")
+_ARGUMENT_FIELDS: Final = ("args", "kwargs")
+_CANVAS_FIELDS: Final = ("chain", "chord", "callbacks", "errbacks", "options")
 """These fields of a request have further tasks, with arguments of any size."""
 
 
 def intercept_inline_errbacks(backend: Any) -> None:
     """Make an instance of any result backend send such errbacks. Celery has no public hook for that."""
     if "_call_task_errbacks" not in vars(backend):
-        backend._call_task_errbacks = partial(_call, backend.app, backend._call_task_errbacks)  # noqa: SLF001
+        backend._call_task_errbacks = partial(_call_errbacks, backend.app, backend._call_task_errbacks)  # noqa: SLF001
 
 
-def _call(celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None) -> None:
+def _call_errbacks(
+    celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None
+) -> None:
     """Celery still decides which errbacks are inline. Those with the option only do something else when called."""
     errbacks = [celery.signature(errback) for errback in request.errbacks]
-    has_option = [_needs_own_task(celery, errback) for errback in errbacks]
+    needs_own_task = [_needs_own_task(celery, errback) for errback in errbacks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
-    if not any(has_option) or is_eager or celery not in celery_apps():
+    if not any(needs_own_task) or is_eager or celery not in celery_apps():
         original(request, error, traceback)
         return
-    inline: list[Any] = []
-    changed = copy(request)
-    changed.errbacks = [
-        _deferred(errback, inline) if is_sent else errback
-        for errback, is_sent in zip(errbacks, has_option, strict=True)
+    called_inline: list[Any] = []
+    patched_request = copy(request)
+    patched_request.errbacks = [
+        _recording_signature(errback, called_inline) if is_sent else errback
+        for errback, is_sent in zip(errbacks, needs_own_task, strict=True)
     ]
-    original(changed, error, traceback)
-    for errback in inline:  # only now, because Celery would swallow an error
-        _send(errback, request, error, traceback)
+    original(patched_request, error, traceback)
+    for errback in called_inline:  # only now, because Celery would swallow an error
+        _send_as_task(errback, request, error, traceback)
 
 
 def _needs_own_task(celery: Any, errback: Any) -> bool:
@@ -69,7 +71,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     return has_key or is_exactly_once(task) or is_wrapped_in_once(task)
 
 
-class _Errback(TaskProxy):
+class _ErrbackProxy(TaskProxy):
     __slots__ = ()
 
     @property
@@ -79,55 +81,55 @@ class _Errback(TaskProxy):
         return header if isinstance(header, partial) or not takes_tx(header) else without_tx(header)
 
 
-def _deferred(errback: Any, called: list[Any]) -> Any:
+def _recording_signature(errback: Any, called: list[Any]) -> Any:
     """Return a signature that is sent as usual, but only adds the errback to a list if it is called."""
-    stand_in = _Errback(errback.type, lambda *_, **__: called.append(errback))
-    return Signature(
-        stand_in, errback.args, errback.kwargs, errback.options, immutable=errback.immutable, app=errback.app
-    )
+    proxy = _ErrbackProxy(errback.type, lambda *_, **__: called.append(errback))
+    return Signature(proxy, errback.args, errback.kwargs, errback.options, immutable=errback.immutable, app=errback.app)
 
 
-def _send(errback: Any, request: Any, error: Exception, traceback: str | None) -> None:
-    family = {"parent_id": request.id, "root_id": request.root_id or request.id}
-    send = partial(errback.apply_async, transactional=True, ignore_result=True, **family)
+def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str | None) -> None:
+    parent_options = {"parent_id": request.id, "root_id": request.root_id or request.id}
+    send = partial(errback.apply_async, transactional=True, ignore_result=True, **parent_options)
     if errback.immutable:
         send()
         return
 
     def send_with(fields: Mapping[str, object], attributes: Mapping[str, object], **options: object) -> None:
         exception = {"exception": failures.serialize_exception(error), "attributes": attributes}
-        headers = {**(errback.options.get("headers") or {}), _EXCEPTION: json.dumps(exception)}
+        headers = {**(errback.options.get("headers") or {}), _EXCEPTION_HEADER: json.dumps(exception)}
         arguments = (fields, failures.truncate_text(str(error)), failures.truncate_traceback(traceback))
         # The failed task may hide its arguments from logs and pages, so they do not appear here either.
         send(arguments, headers=headers, argsrepr=repr((request.id, type(error).__name__)), **options)
 
-    fields = _serializable({name: value for name, value in vars(request).items() if name not in _CANVAS + _ARGUMENTS})
-    whole = fields | {name: getattr(request, name) for name in _ARGUMENTS}
+    fields = _serializable_attributes(
+        {name: value for name, value in vars(request).items() if name not in _CANVAS_FIELDS + _ARGUMENT_FIELDS}
+    )
+    all_fields = fields | {name: getattr(request, name) for name in _ARGUMENT_FIELDS}
     serializers = [values.serializer_of(errback.app, errback), "pickle"]
     for serializer in values.accepted_serializers(serializers, errback.app.conf.accept_content):
         with suppress(EncodeError, InvalidRequest):
-            send_with(whole, _serializable(vars(error)), serializer=serializer)
+            send_with(all_fields, _serializable_attributes(vars(error)), serializer=serializer)
             return
     # With exactly_once, a message is smaller than that of the failed task may be. The errback must run all the same.
     send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
 
 
-def _serializable(attributes: Mapping[str, object]) -> dict[str, object]:
+def _serializable_attributes(attributes: Mapping[str, object]) -> dict[str, object]:
     """Return the public attributes that JSON can carry."""
-    kept = {}
+    serializable = {}
     for name, value in attributes.items():
         if not name.startswith("_"):
             with suppress(TypeError, ValueError, RecursionError):
-                kept[name] = json.loads(json.dumps(value))
-    return kept
+                serializable[name] = json.loads(json.dumps(value))
+    return serializable
 
 
 def restore_arguments(task: Any, request: Mapping[str, Any], args: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return the arguments for a task's function. Unless it is such an errback, they are unchanged."""
-    if (header := request.get(_EXCEPTION)) is None:
+    if (header := request.get(_EXCEPTION_HEADER)) is None:
         return args
-    described = json.loads(header)
-    error = task.backend.exception_to_python(described["exception"])
-    vars(error).update(described["attributes"])
-    fields, _, *others = args
-    return (Context(fields), error, *others)
+    exception_fields = json.loads(header)
+    error = task.backend.exception_to_python(exception_fields["exception"])
+    vars(error).update(exception_fields["attributes"])
+    fields, _, *other_args = args
+    return (Context(fields), error, *other_args)

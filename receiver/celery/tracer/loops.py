@@ -23,24 +23,24 @@ from orbit.sdk.runner.processes.limits import OwnLimits
 from orbit.sdk.runner.processes.loops import child_loop
 from orbit.sdk.runner.processes.server import ALARM
 
-_starting: Final = threading.Lock()
+_loop_start_lock: Final = threading.Lock()
 _BLOCKS_SHARED_LOOP: Final = ContextVar("receiver_celery_blocks_loop", default=False)
 
 
 def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     """Return the coroutine's value or raise its exception. It shares the caller's context variables."""
-    call, running = _Call(coroutine), asyncio._get_running_loop()  # noqa: SLF001
-    if running is None and OwnLimits.current is not None and threading.current_thread() is threading.main_thread():
+    call, running_loop = _CoroutineCall(coroutine), asyncio._get_running_loop()  # noqa: SLF001
+    if running_loop is None and OwnLimits.current is not None and threading.current_thread() is threading.main_thread():
         _run_in_child(call)
-        return call.outcome()
-    with _starting:
+        return call.result()
+    with _loop_start_lock:
         loop = _shared_loop(os.getpid())
-    if running is loop or _BLOCKS_SHARED_LOOP.get():  # an eager call inside an async task blocks that loop
+    if running_loop is loop or _BLOCKS_SHARED_LOOP.get():  # an eager call inside an async task blocks that loop
         token = _BLOCKS_SHARED_LOOP.set(True)
         try:
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(copy_context().run, asyncio.run, call.run()).result()
-            return call.outcome()
+            return call.result()
         finally:
             _BLOCKS_SHARED_LOOP.reset(token)
     future = asyncio.run_coroutine_threadsafe(call.run(), loop)
@@ -48,10 +48,10 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
         future.result()
     finally:
         future.cancel()
-    return call.outcome()
+    return call.result()
 
 
-class _Call:
+class _CoroutineCall:
     """Keeps a coroutine's outcome away from the loop, which SystemExit would stop."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:
@@ -72,7 +72,7 @@ class _Call:
         attempt = ATTEMPT.get()
         await leftovers.end(waits_for_threads=attempt is None or not attempt.ends_its_process)
 
-    def outcome(self) -> object:
+    def result(self) -> object:
         for variable, value in self._context.items():
             variable.set(value)  # for the hooks, as after a plain task
         if self.error is not None:
@@ -88,7 +88,7 @@ def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
     return loop
 
 
-def _run_in_child(call: _Call) -> None:
+def _run_in_child(call: _CoroutineCall) -> None:
     """Return only when the coroutine has ended, so that it cannot resume during the next task.
 
     A signal's exception cancels a coroutine that waits, and then replaces the CancelledError. It is not thrown in,
@@ -117,7 +117,7 @@ def _run_in_child(call: _Call) -> None:
             interruptions.append(error)  # a callback of the loop would swallow it
             loop.call_soon_threadsafe(cancel_coroutine)
 
-    with _around_soft_limit(on_signal):
+    with _wrapping_soft_limit_handler(on_signal):
         task = loop.create_task(call.run())
         while not task.done():
             try:
@@ -129,15 +129,17 @@ def _run_in_child(call: _Call) -> None:
                 call.error = call.error or asyncio.CancelledError()
                 cancel()
     if interruptions:
-        last = interruptions[-1]
+        last_interruption = interruptions[-1]
         if isinstance(call.error, asyncio.CancelledError):
-            call.error = last.with_traceback(call.error.__traceback__)
-        elif not isinstance(last, Exception):  # a task may only ignore its soft limit
-            call.error = last if call.error is None else last.with_traceback(call.error.__traceback__)
+            call.error = last_interruption.with_traceback(call.error.__traceback__)
+        elif not isinstance(last_interruption, Exception):  # a task may only ignore its soft limit
+            call.error = (
+                last_interruption if call.error is None else last_interruption.with_traceback(call.error.__traceback__)
+            )
 
 
 @contextmanager
-def _around_soft_limit(wrapper: Callable[..., None]) -> Iterator[None]:
+def _wrapping_soft_limit_handler(wrapper: Callable[..., None]) -> Iterator[None]:
     """A hard limit needs no such care, because the child is killed if its exception gets lost."""
     if not callable(handler := signal.getsignal(ALARM)):
         yield

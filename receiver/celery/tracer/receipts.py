@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.current import RunningAttempt
     from receiver.celery.messages.conversion import Message
 
-_FAILED: Final[ContextVar[runs.Run | None]] = ContextVar("receiver_celery_failed", default=None)
+_FAILED_RUN: Final[ContextVar[runs.Run | None]] = ContextVar("receiver_celery_failed", default=None)
 """The run whose task has failed, for its hooks. An async one can run in another thread."""
 
 
@@ -42,16 +42,16 @@ class CeleryRun(runs.Run):
         self.scope = (
             f"celery {message['headers'].get(steps.NESTING_HEADER) or 0}"  # stored receipts depend on this text
         )
-        self.has_called = False
+        self.has_used_once = False
         self.error: Exception | None = None
         """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:
         """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
-        if _FAILED.get() is self:
+        if _FAILED_RUN.get() is self:
             raise runs.logged_error(runs.IN_HOOK_MESSAGE.format(used_by))
         super().check_can_have_receipt(used_by)
-        self.has_called = True
+        self.has_used_once = True
 
     def _variables(self) -> Mapping[str, str]:
         return database_variables()
@@ -71,7 +71,7 @@ class FailureNotingTraceInfo(TraceInfo):  # type: ignore[misc]  # - Celery ships
         note_failure()
 
 
-class _Items(list[Any]):
+class _MapItems(list[Any]):
     """The items of a map. Celery's own task calls a function for each."""
 
     def __init__(self, items: Any, run: CeleryRun) -> None:
@@ -93,7 +93,7 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
         return kwargs
     run = attempt.state[runs.Run] = CeleryRun(attempt, task, message, lineage)
     is_map = task.name in MAP_TASKS and isinstance(kwargs.get("it"), list | tuple)
-    return kwargs | {"it": _Items(kwargs["it"], run)} if is_map else kwargs
+    return kwargs | {"it": _MapItems(kwargs["it"], run)} if is_map else kwargs
 
 
 def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
@@ -110,7 +110,7 @@ def _call_in_attempt(call: Callable[[], object]) -> object:
     try:
         value = call_to_end(attempt, call)
     except Exception as error:
-        if (run := _current()) is not None and not isinstance(error, TaskPredicate):
+        if (run := _current_run()) is not None and not isinstance(error, TaskPredicate):
             run.error = error
         raise
     if attempt is not None:
@@ -120,21 +120,21 @@ def _call_in_attempt(call: Callable[[], object]) -> object:
 
 def note_failure() -> None:
     """Refuse `once` for the rest of the running attempt."""
-    if (run := _current()) is not None:
-        _FAILED.set(run)
+    if (run := _current_run()) is not None:
+        _FAILED_RUN.set(run)
         run.attempt.transactions.abort()
 
 
 def error_of_function() -> Exception | None:
     """Return the exception with which the running task's own function has failed, if it has."""
-    return None if (run := _current()) is None else run.error
+    return None if (run := _current_run()) is None else run.error
 
 
 def has_used_once() -> bool:
     """Whether the running task has called `once`."""
-    return (run := _current()) is not None and run.has_called
+    return (run := _current_run()) is not None and run.has_used_once
 
 
-def _current() -> CeleryRun | None:
+def _current_run() -> CeleryRun | None:
     attempt = ATTEMPT.get()
     return attempt.state.get(runs.Run) if attempt else None

@@ -60,22 +60,22 @@ class TracedRun:
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
-        self._requeue = False
+        self._should_requeue = False
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
-            own = envelope.with_defaults(message)
+            message_copy = envelope.with_defaults(message)
             redelivered = redelivered or bool(message.get(steps.REQUEUES_FIELD))
-            got = to_kombu_message(own, task.app.conf.accept_content, redelivered=redelivered)
+            kombu_message = to_kombu_message(message_copy, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
-                got, app=task.app, task=task, hostname=TracedRun.hostname, on_reject=self._rejected
+                kombu_message, app=task.app, task=task, hostname=TracedRun.hostname, on_reject=self._on_reject
             )
         except Exception as error:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         rename_task(task.name, self._request.id)
-        self._request_dict = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
-        self._hard_s = parse_time_limit(
+        self._request_dict = self._request.request_dict | {"is_eager": False} | (kombu_message.payload[2] or {})
+        self._hard_limit_s = parse_time_limit(
             self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
         )
         self._tracer_arguments = (self._request.id, self._request.args, self._request.kwargs, self._request_dict)
@@ -87,8 +87,8 @@ class TracedRun:
             enforce_attempt_stops(tracer)
             task.__trace__ = tracer
 
-    def _rejected(self, _logger: object, _errors: object, requeue: bool) -> None:
-        self._requeue = requeue
+    def _on_reject(self, _logger: object, _errors: object, requeue: bool) -> None:
+        self._should_requeue = requeue
 
     def receive(self) -> None:
         """Raises Withdrawn if the message has expired."""
@@ -104,8 +104,8 @@ class TracedRun:
 
     def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
         """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
-        foretold = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
-        return first_sent.propagate(self._message, key, self._request_dict, foretold)
+        step_ids = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
+        return first_sent.propagate(self._message, key, self._request_dict, step_ids)
 
     def _fail(self, error: Exception) -> None:
         """Report a failure as Celery's worker does for one that its tracer has not handled."""
@@ -119,17 +119,17 @@ class TracedRun:
 
     def _time_out(self) -> None:
         """Report that the hard time limit has ended the task."""
-        self._request.on_timeout(False, self._hard_s)
+        self._request.on_timeout(False, self._hard_limit_s)
         if VERSION < (5, 7):  # these versions leave the signal to their pool
             try:
-                raise TimeLimitExceeded(self._hard_s)
+                raise TimeLimitExceeded(self._hard_limit_s)
             except TimeLimitExceeded as error:
                 self._signal_failure(error, ExceptionInfo())
 
     def _signal_failure(self, error: Exception, info: ExceptionInfo) -> None:
         request = self._request
-        about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
-        signals.task_failure.send(sender=self._task, exception=error, traceback=info.traceback, **about)
+        signal_arguments = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
+        signals.task_failure.send(sender=self._task, exception=error, traceback=info.traceback, **signal_arguments)
 
     def _stored_state(self) -> str:
         """Celery's cache may have a success that a hook has read, but that never committed."""
@@ -142,7 +142,7 @@ class TracedRun:
     @property
     def needs_value(self) -> bool:
         """Whether the backend or a step gets the task's value."""
-        return self._stores_result or any(self._request_dict.get(one) for one in ("callbacks", "chain", "chord"))
+        return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         task = TaskProxy(self._task, function)

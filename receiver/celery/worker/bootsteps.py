@@ -19,29 +19,29 @@ from orbit.runtime.logs import get_logger
 
 _log: Final = get_logger(__name__)
 
-_OF_WORKER: Final = Timer
-_OF_CONSUMER: Final = Connection
+_AVAILABLE_TO_WORKER: Final = Timer
+_AVAILABLE_TO_CONSUMER: Final = Connection
 """A consumer has the worker's timer anyway. Its steps require the connection in order to start after it."""
 
 
-def can_run(step: Any, offered: type) -> bool:
+def can_run(step: Any, available: type) -> bool:
     """Whether a step needs no step of Celery but the `offered` one. There is no pool and no hub here."""
     step = symbol_by_name(step)
     if step.__module__.startswith("celery."):
-        return step is offered
+        return step is available
     if issubclass(step, bootsteps.ConsumerStep):  # nothing can consume from the outbox
         return False
-    return all(can_run(one, offered) for one in step.requires)
+    return all(can_run(required, available) for required in step.requires)
 
 
 def skipped_step_names(celery: Any) -> list[str]:
     """Return the names of the application's steps that are not run."""
-    of_worker = [step for step in celery.steps["worker"] if not can_run(step, _OF_WORKER)]
-    of_consumer = [step for step in celery.steps["consumer"] if not can_run(step, _OF_CONSUMER)]
-    return sorted(symbol_by_name(step).name for step in (*of_worker, *of_consumer))
+    worker_steps = [step for step in celery.steps["worker"] if not can_run(step, _AVAILABLE_TO_WORKER)]
+    consumer_steps = [step for step in celery.steps["consumer"] if not can_run(step, _AVAILABLE_TO_CONSUMER)]
+    return sorted(symbol_by_name(step).name for step in (*worker_steps, *consumer_steps))
 
 
-class _Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no types
+class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no types
     """If its steps fail, the worker goes on, because its tasks need none of them."""
 
     order: Sequence[Any] = ()
@@ -58,7 +58,7 @@ class _Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships n
         """Start the steps, which can block. One that fails only stops those that require it, and so spares a probe."""
         failed: set[Any] = set()
         for step in self.order:
-            if not failed.isdisjoint(step.requires) or (step in parent.steps and not _starts(step, parent)):
+            if not failed.isdisjoint(step.requires) or (step in parent.steps and not _try_start(step, parent)):
                 failed.add(type(step))
         parent.steps[:] = [step for step in parent.steps if type(step) not in failed]
         self.state, self.started = bootsteps.RUN, len(parent.steps)  # or Celery would stop none of them
@@ -71,11 +71,11 @@ class _Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships n
             _log_failure(error)
 
 
-class Blueprint(_Blueprint):
+class Blueprint(_TolerantBlueprint):
     """The timer, the worker's steps that can run, and then those of its consumer."""
 
     def __init__(self, steps: Any, **_: object) -> None:
-        super().__init__([Timer, *(step for step in steps if can_run(step, _OF_WORKER))])
+        super().__init__([Timer, *(step for step in steps if can_run(step, _AVAILABLE_TO_WORKER))])
 
     def apply(self, parent: Any, **options: object) -> None:
         """Create the steps and the consumer."""
@@ -90,7 +90,7 @@ class Blueprint(_Blueprint):
         super().start(parent)
         parent.consumer.blueprint.start(parent.consumer)
         if signals.heartbeat_sent.receivers:
-            Heart(parent.timer, _NoEvents()).start()
+            Heart(parent.timer, _NullEventDispatcher()).start()
 
     def stop(self, parent: Any) -> None:
         """Stop the steps and the timer."""
@@ -112,7 +112,9 @@ class Consumer:
         self.timer = worker.timer
         self.task_consumer = AttributeDict(queues=[])
         self.steps: list[Any] = []
-        self.blueprint = _Blueprint([step for step in self.app.steps["consumer"] if can_run(step, _OF_CONSUMER)])
+        self.blueprint = _TolerantBlueprint(
+            [step for step in self.app.steps["consumer"] if can_run(step, _AVAILABLE_TO_CONSUMER)]
+        )
         logging.getLogger(Connection.__module__).setLevel(logging.WARNING)  # it would claim to have reached a broker
 
     def connect(self) -> Any:
@@ -123,7 +125,7 @@ class Consumer:
         """Do nothing, because a task's `rate_limit` is read again for each call."""
 
 
-def _starts(step: Any, parent: Any) -> bool:
+def _try_start(step: Any, parent: Any) -> bool:
     try:
         step.start(parent)
     except Exception as error:  # noqa: BLE001 - the application's steps can do anything
@@ -132,7 +134,7 @@ def _starts(step: Any, parent: Any) -> bool:
     return True
 
 
-class _NoEvents:
+class _NullEventDispatcher:
     """Stands for Celery's dispatcher of events, so that its heart beats although no event is sent."""
 
     enabled = True

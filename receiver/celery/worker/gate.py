@@ -47,13 +47,13 @@ if TYPE_CHECKING:
 
 RATE_LIMITED: Final = "CELERY_RATE_LIMITED"
 
-POLL_S: Final = 0.5
+TERMINATE_POLL_INTERVAL_S: Final = 0.5
 """How often a worker with running tasks looks for `terminate`."""
 
 _log: Final = get_logger(__name__)
 
 
-class Active(NamedTuple):
+class ActiveTask(NamedTuple):
     """A running task. `started_at` is a Unix time."""
 
     message: Message
@@ -62,7 +62,7 @@ class Active(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Running:
+class _RunningTask:
     task: AssignedTask
     celery_id: str
     started_at: float
@@ -74,30 +74,30 @@ class CeleryGate(AppGate):
 
     def __init__(self, app: App) -> None:
         super().__init__(app)
-        self._running: dict[AnyCall, _Running] = {}
-        self._watching: asyncio.Task[None] | None = None
-        self._paces: dict[str, RateLimiter] = {}
+        self._running: dict[AnyCall, _RunningTask] = {}
+        self._termination_watcher: asyncio.Task[None] | None = None
+        self._rate_limiters: dict[str, RateLimiter] = {}
         self._waiting_in_slots = 0
         self.totals: Counter[str] = Counter()
         """How many tasks of each name have begun."""
 
-    def active(self) -> list[Active]:
+    def active(self) -> list[ActiveTask]:
         """Return the running tasks."""
         return [
-            Active(parse_stored_message(strict.canonical(one.task.payload)), call.pid, one.started_at)
-            for call, one in self._running.copy().items()
+            ActiveTask(parse_stored_message(strict.canonical(running.task.payload)), call.pid, running.started_at)
+            for call, running in self._running.copy().items()
         ]
 
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
         """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. See `first_sent`."""
-        if not _is_celerys(payload_version):
+        if not _is_celery_payload(payload_version):
             return super().lookup_for(key, payload_version, payload)
-        if not isinstance(payload, dict) or (headers := _headers_in(payload_version, payload)) is None:
+        if not isinstance(payload, dict) or (headers := _task_headers(payload_version, payload)) is None:
             return None
-        first = first_sent.from_message(payload, key)
+        origin = first_sent.from_message(payload, key)
         result_id = stored_id(headers.get("id")) if self._has_our_backend else None
         return RevocationLookup(
-            first.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, first.at, result_id
+            origin.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, origin.at, result_id
         )
 
     @cached_property
@@ -106,18 +106,18 @@ class CeleryGate(AppGate):
 
     async def admit(self, task: AssignedTask) -> Word | None:
         """Give an early task back to Orbit. Safe to cancel."""
-        if self._revokes_only_running(task):
+        if self._is_late_revocation_notice(task):
             return Returned(None)
-        if (pace := self._pace_of(task)) is None:
+        if (limiter := self._rate_limiter_for(task)) is None:
             return None
         now = time.monotonic()
         # By its third attempt, a task has had a turn, if only at another worker.
-        had_turn = pace.arrive(task.task_id, now) or task.attempt_number >= 3
-        if not self._may_stay(task, pace, now, had_turn=had_turn):
-            delay_s = pace.send_back(task.task_id, now, is_new=task.attempt_number == 1)
+        had_turn = limiter.arrive(task.task_id, now) or task.attempt_number >= 3
+        if not self._may_keep_slot(task, limiter, now, had_turn=had_turn):
+            delay_s = limiter.postpone(task.task_id, now, is_new=task.attempt_number == 1)
             delay_ms = min(math.ceil(1000 * delay_s), RETRY_AFTER_MS_MAX)
             return Failed(RATE_LIMITED, retryable=True, details=None, retry_after_ms=delay_ms)
-        if not (wait_s := pace.take_start(now)):
+        if not (wait_s := limiter.reserve_start(now)):
             return None
         self._waiting_in_slots += 1
         try:
@@ -128,12 +128,14 @@ class CeleryGate(AppGate):
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Note a running task. As in Celery, only one in a child process can be terminated."""
-        if (headers := _headers_in(task.payload_version, task.payload)) is None:
+        if (headers := _task_headers(task.payload_version, task.payload)) is None:
             return
-        self._running[call] = _Running(task, str(headers.get("id")), time.time())
+        self._running[call] = _RunningTask(task, str(headers.get("id")), time.time())
         self.totals[str(headers.get("task"))] += 1
-        if call.killable and (self._watching is None or self._watching.done()):
-            self._watching = asyncio.create_task(self._watch(), name="receiver-celery-terminate")
+        if call.killable and (self._termination_watcher is None or self._termination_watcher.done()):
+            self._termination_watcher = asyncio.create_task(
+                self._watch_for_terminations(), name="receiver-celery-terminate"
+            )
 
     def ended(self, call: AnyCall) -> Word | None:
         """A terminated task is revoked, and needs no review, unless it has come to an outcome of its own."""
@@ -146,7 +148,7 @@ class CeleryGate(AppGate):
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
-        if self.has_blocked is None or not _is_celerys(task.payload_version):
+        if self.has_blocked is None or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
         if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
             # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
@@ -160,63 +162,63 @@ class CeleryGate(AppGate):
 
     def _is_awaited(self, task: AssignedTask) -> bool:
         """Whether a reader had begun to wait for the value when the task's revocations were last looked up."""
-        if self.revoked is None or (headers := _headers_in(task.payload_version, task.payload)) is None:
+        if self.revoked is None or (headers := _task_headers(task.payload_version, task.payload)) is None:
             return False
         return stored_id(headers.get("id")) in self.revoked.awaited
 
-    async def _watch(self) -> None:
+    async def _watch_for_terminations(self) -> None:
         while self._running:
-            earlier = list(self._running)
-            await asyncio.sleep(POLL_S)
-            await asyncio.gather(*map(self._terminate_if_revoked, earlier))
+            calls = list(self._running)
+            await asyncio.sleep(TERMINATE_POLL_INTERVAL_S)
+            await asyncio.gather(*map(self._terminate_if_revoked, calls))
 
     async def _terminate_if_revoked(self, call: AnyCall) -> None:
         if (running := self._running.get(call)) is None or not isinstance(call, ChildCall):
             return
         revocation = await self._revocation_of(running.task)
-        name = revocation.terminate_signal if revocation else None
-        if name and name != running.terminate_signal and call.word is None:
-            _log.info("terminating a revoked task", celery_id=running.celery_id, signal=name)
-            running.terminate_signal = name
-            call.terminate(signal.Signals.__members__.get(name, signal.SIGTERM))
+        signal_name = revocation.terminate_signal if revocation else None
+        if signal_name and signal_name != running.terminate_signal and call.word is None:
+            _log.info("terminating a revoked task", celery_id=running.celery_id, signal=signal_name)
+            running.terminate_signal = signal_name
+            call.terminate(signal.Signals.__members__.get(signal_name, signal.SIGTERM))
 
-    def _revokes_only_running(self, task: AssignedTask) -> bool:
+    def _is_late_revocation_notice(self, task: AssignedTask) -> bool:
         """Whether this is the notice of a revocation that came too late. Such tasks keep their states, as in Celery."""
-        if not _is_celerys(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
+        if not _is_celery_payload(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
             return False
         ids = task.payload.get(revoking.NOTICE_IDS_FIELD) if isinstance(task.payload, dict) else None
         running = [one.celery_id for one in self._running.values()]
         return isinstance(ids, list) and all(one in running for one in ids)
 
-    def _pace_of(self, task: AssignedTask) -> RateLimiter | None:
+    def _rate_limiter_for(self, task: AssignedTask) -> RateLimiter | None:
         """Read the limit for each task, because Celery's command `rate_limit` changes it."""
-        celery, headers = self._app.celery, _headers_in(task.payload_version, task.payload) or {}
+        celery, headers = self._app.celery, _task_headers(task.payload_version, task.payload) or {}
         name = str(headers.get("task"))
         limit = getattr(celery.tasks.get(name), "rate_limit", None)
         if not limit or celery.conf.worker_disable_rate_limits or not (per_second := rate(limit)):
             return None
-        if name not in self._paces or self._paces[name].interval_s != 1 / per_second:
-            self._paces[name] = RateLimiter(1 / per_second)
-        return self._paces[name]
+        if name not in self._rate_limiters or self._rate_limiters[name].interval_s != 1 / per_second:
+            self._rate_limiters[name] = RateLimiter(1 / per_second)
+        return self._rate_limiters[name]
 
-    def _may_stay(self, task: AssignedTask, pace: RateLimiter, now: float, *, had_turn: bool) -> bool:
+    def _may_keep_slot(self, task: AssignedTask, limiter: RateLimiter, now: float, *, had_turn: bool) -> bool:
         """Whether a task with a rate limit keeps its slot. Going back to Orbit uses one of its attempts."""
         if task.attempt_number >= task.max_attempts:
             return True
-        wait_s = pace.wait_s(now)
+        wait_s = limiter.wait_s(now)
         if not had_turn:
-            return not wait_s and not pace.has_line(now)
+            return not wait_s and not limiter.has_backlog(now)
         leaves_half_free = 2 * self._waiting_in_slots < self._app.concurrency
         return not wait_s or (wait_s <= ROUND_TRIP_S and leaves_half_free)
 
 
-def _is_celerys(payload_version: str) -> bool:
+def _is_celery_payload(payload_version: str) -> bool:
     return payload_version.startswith(PAYLOAD_VERSION)
 
 
-def _headers_in(payload_version: str, payload: Value) -> dict[str, Any] | None:
+def _task_headers(payload_version: str, payload: Value) -> dict[str, Any] | None:
     """Return the headers of a call of a Celery task. An announcement is none: nothing may hold it up."""
-    if not _is_celerys(payload_version) or not isinstance(payload, dict) or "end" in payload:
+    if not _is_celery_payload(payload_version) or not isinstance(payload, dict) or "end" in payload:
         return None
     headers = payload.get("headers")
     return headers if isinstance(headers, dict) else None

@@ -71,14 +71,14 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _check_time_limits(celery)
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
-        self._forks = "prefork" in pool if options.processes is None else options.processes
+        self._uses_processes = "prefork" in pool if options.processes is None else options.processes
         TracedRun.hostname = registry_of(app).name = _node_name(options.hostname)
         with importing_application():
             super().__init__(
                 celery,
                 TracedRun.hostname,
                 concurrency=options.concurrency,
-                pool_cls="prefork" if self._forks else "threads",
+                pool_cls="prefork" if self._uses_processes else "threads",
                 queues=[name for name in app.queues or () if name in celery.amqp.queues] or None,
                 loglevel=logging.root.level,
                 logfile=None,
@@ -86,20 +86,20 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             )
         # In Celery, the consumer sends `worker_ready`, so this sender has its members too.
         self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
-        self._set_up_pool(solo="solo" in pool, given_concurrency=options.concurrency)
-        for what, todo in _not_offered(celery, pool, forks=self._forks):
-            _log.warning("setting of Celery has no effect", setting=what, todo=todo)
+        self._set_up_pool(solo="solo" in pool, concurrency_option=options.concurrency)
+        for setting_name, todo in _find_ineffective_settings(celery, pool, uses_processes=self._uses_processes):
+            _log.warning("setting of Celery has no effect", setting=setting_name, todo=todo)
         self._finish_setup()
         self._beat = self._prepare_beat(options) if options.beat else None
-        if self._forks:  # only once, because all children are copies of the process as it is now
+        if self._uses_processes:  # only once, because all children are copies of the process as it is now
             signals.worker_before_create_process.send(sender=self)
 
     def _finish_setup(self) -> None:
         """Send `celeryd_after_setup`, and take the queues that its receivers have added or removed."""
         app, queues = self._app, self.app.amqp.queues
-        before = set(queues.consume_from)
+        initial_queues = set(queues.consume_from)
         signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=self.app.conf)
-        added, removed = queues.consume_from.keys() - before, before - queues.consume_from.keys()
+        added, removed = queues.consume_from.keys() - initial_queues, initial_queues - queues.consume_from.keys()
         if app.queues or removed:
             app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
         self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
@@ -109,16 +109,16 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
         return BeatRunner(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
 
-    def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
-        if solo and not given_concurrency:
+    def _set_up_pool(self, *, solo: bool, concurrency_option: int | None) -> None:
+        if solo and not concurrency_option:
             self._app.concurrency = 1
         else:
             self._app.concurrency = min(self.concurrency, CAPACITY_MAX)
-        if self._forks:
-            most_tasks = self.max_tasks_per_child or None
-            most_bytes = 1024 * self.max_memory_per_child if self.max_memory_per_child else None
+        if self._uses_processes:
+            max_tasks = self.max_tasks_per_child or None
+            max_bytes = 1024 * self.max_memory_per_child if self.max_memory_per_child else None
             registry = registry_of(self._app)
-            registry.set_processes(True, most_tasks, most_bytes)
+            registry.set_processes(True, max_tasks, max_bytes)
             registry.around_child = self._in_child
         elif solo:
             signals.worker_process_init.send(sender=self.hostname)
@@ -126,7 +126,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     def stats(self) -> dict[str, object]:
         """Answer `celery inspect stats`. Celery would ask its own pool and consumer."""
         pool = {
-            "implementation": ALIASES["prefork" if self._forks else "threads"],
+            "implementation": ALIASES["prefork" if self._uses_processes else "threads"],
             "max-concurrency": self._app.concurrency,
         }
         return {
@@ -144,22 +144,29 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     def on_init_blueprint(self) -> None:
         """Send the signals for logging. Celery's own set-up would remove the handlers of the root logger."""
-        tracer = logging.getLogger("celery.app.trace")
-        tracer.setLevel(tracer.level or logging.WARNING)  # below that, it logs each result
-        about = {"loglevel": logging.root.level, "logfile": None, "format": self.app.log.format, "colorize": False}
-        self._has_own_logging = bool(signals.setup_logging.send(sender=None, **about))
+        trace_logger = logging.getLogger("celery.app.trace")
+        trace_logger.setLevel(trace_logger.level or logging.WARNING)  # below that, it logs each result
+        signal_arguments = {
+            "loglevel": logging.root.level,
+            "logfile": None,
+            "format": self.app.log.format,
+            "colorize": False,
+        }
+        self._has_own_logging = bool(signals.setup_logging.send(sender=None, **signal_arguments))
         if not self._has_own_logging:
-            signals.after_setup_logger.send(sender=None, logger=logging.root, **about)
-            about["format"] = self.app.log.task_format
-            signals.after_setup_task_logger.send(sender=None, logger=logging.getLogger("celery.task"), **about)
+            signals.after_setup_logger.send(sender=None, logger=logging.root, **signal_arguments)
+            signal_arguments["format"] = self.app.log.task_format
+            signals.after_setup_task_logger.send(
+                sender=None, logger=logging.getLogger("celery.task"), **signal_arguments
+            )
 
-    def _redirected(self) -> AbstractContextManager[None]:
+    def _redirecting_output(self) -> AbstractContextManager[None]:
         """As in Celery, an application that sets up its logging alone also decides about its streams."""
         return nullcontext() if self._has_own_logging else printing.redirected(self.app.conf)
 
     @contextmanager
     def _in_child(self, slot: int) -> Iterator[None]:
-        with children.as_pool_process(self.app, self.hostname, slot), self._redirected():
+        with children.as_pool_process(self.app, self.hostname, slot), self._redirecting_output():
             yield
 
     async def check_start(self, lanes: LanePool) -> None:
@@ -180,13 +187,13 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         try:
-            async with remote_control, self._ready(shutdown), beat:
-                with self._redirected():
+            async with remote_control, self._sending_ready_and_shutdown_signals(shutdown), beat:
+                with self._redirecting_output():
                     yield
         finally:
             self.app.loader.shutdown_worker()
             await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
-            await _send(signals.worker_shutdown, sender=self)
+            await _send_signal(signals.worker_shutdown, sender=self)
 
     def _remote_control(
         self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool
@@ -201,37 +208,39 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return listener.listening()
 
     @asynccontextmanager
-    async def _ready(self, shutdown: Shutdown) -> AsyncIterator[None]:
+    async def _sending_ready_and_shutdown_signals(self, shutdown: Shutdown) -> AsyncIterator[None]:
         """Send `worker_ready` now, and `worker_shutting_down` when the drain begins."""
 
-        async def tell_drain() -> None:
+        async def signal_shutting_down() -> None:
             await shutdown.drain.wait()
-            await _send(signals.worker_shutting_down, sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+            await _send_signal(
+                signals.worker_shutting_down, sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0
+            )
 
-        await _send(signals.worker_ready, sender=self)
-        telling = asyncio.create_task(tell_drain(), name="receiver-celery-signals")
+        await _send_signal(signals.worker_ready, sender=self)
+        signalling = asyncio.create_task(signal_shutting_down(), name="receiver-celery-signals")
         try:
             with denied_join_result():
                 yield
         finally:
             shutdown.drain.set()
-            await telling
+            await signalling
 
 
-async def _send(signal: Any, **about: object) -> None:
+async def _send_signal(signal: Any, **signal_arguments: object) -> None:
     """A receiver may block, and may use Django's ORM."""
     if signal.receivers:
-        await asyncio.to_thread(fresh_connections()(signal.send), **about)
+        await asyncio.to_thread(fresh_connections()(signal.send), **signal_arguments)
 
 
-def _node_name(given: str | None) -> str:
+def _node_name(hostname_option: str | None) -> str:
     """Expand the value of --hostname. Raises InvalidConfiguration."""
     try:
-        return str(host_format(default_nodename(given)))
+        return str(host_format(default_nodename(hostname_option)))
     except ValueError:
         raise InvalidConfiguration(
-            f"--hostname (-n): {given!r} has an unknown placeholder; use %h for the host, %n for its first part, or %d"
-            " for its domain"
+            f"--hostname (-n): {hostname_option!r} has an unknown placeholder; use %h for the host, %n for its first"
+            " part, or %d for its domain"
         ) from None
 
 
@@ -256,23 +265,23 @@ def _check_time_limits(celery: Any) -> None:
             raise InvalidConfiguration(f"Celery's {name} must be a number of seconds") from None
 
 
-def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, str]]:
+def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) -> Iterator[tuple[str, str]]:
     """Yield each setting that has no effect here, with what to do."""
     conf = celery.conf
     for name in ("worker_send_task_events", "task_send_sent_event"):
         if conf[name]:
             yield name, "use the dashboard and metrics"
-    if not forks and ("gevent" in pool or "eventlet" in pool):
+    if not uses_processes and ("gevent" in pool or "eventlet" in pool):
         yield "worker_pool", "tasks run in threads instead"
     elif not any(f"celery.concurrency.{name}" in pool for name in ("prefork", "solo", "thread", "gevent", "eventlet")):
-        instead = "child processes" if forks else "threads"
+        instead = "child processes" if uses_processes else "threads"
         yield "worker_pool", f"remove the custom pool; tasks run in {instead} instead, and async ones are awaited"
-    timed = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
-    if not forks and (timed or conf.task_time_limit or conf.task_soft_time_limit):
+    tasks_with_limits = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
+    if not uses_processes and (tasks_with_limits or conf.task_time_limit or conf.task_soft_time_limit):
         yield "time limits", "they need the prefork pool, or --processes"
-    if bodies := sorted(task.name for task in timed if is_exactly_once(task)):
+    if exactly_once_names := sorted(task.name for task in tasks_with_limits if is_exactly_once(task)):
         yield (
-            f"time limits of {', '.join(bodies[:10])}",
+            f"time limits of {', '.join(exactly_once_names[:10])}",
             "with exactly_once, a task has about 4.7 s; @once keeps its limits",
         )
     if steps := bootsteps.skipped_step_names(celery):

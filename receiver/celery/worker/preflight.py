@@ -16,7 +16,7 @@ from receiver.celery.sending.unsupported import NotOffered
 from receiver.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
-_NAMED: Final = 10
+_MAX_WORKERS_NAMED: Final = 10
 NEWEST_TESTED: Final = (5, 7)
 """The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names
 of Celery and kombu, which can change with each new series."""
@@ -41,23 +41,24 @@ async def check_peers(celery: Any) -> None:
     if not celery.conf.worker_enable_remote_control:
         return
     try:
-        found = await asyncio.to_thread(peers.find_incompatible_workers, celery)
+        incompatible = await asyncio.to_thread(peers.find_incompatible_workers, celery)
     except Exception as error:  # noqa: BLE001 - a serializer can raise anything, and no task depends on remote control
         reason = str(error) if isinstance(error, NotOffered | OperationalError) else class_name(error)
         _log.warning("other workers not asked", reason=reason, todo="see that all workers have this result backend")
         return
-    if found.old:
+    if incompatible.old:
+        old_workers = ", ".join(incompatible.old[:_MAX_WORKERS_NAMED])
         raise StartRefused(
-            f"workers of 0.6.0 still run this application's tasks ({', '.join(found.old[:_NAMED])}). They cannot use"
+            f"workers of 0.6.0 still run this application's tasks ({old_workers}). They cannot use"
             " the result backend receiver.celery:Backend, so chords would never end, and a person's decision would not"
             " reach Celery. Stop them first, or deploy this release with your earlier result backend, and change that"
             " in a second deploy. If senders already have this backend, the chords that those workers take meanwhile"
             " never end, so stop them now"
         )
-    if found.with_other_backend:
+    if incompatible.with_other_backend:
         _log.warning(
             "workers have another result backend",
-            workers=", ".join(found.with_other_backend[:_NAMED]),
+            workers=", ".join(incompatible.with_other_backend[:_MAX_WORKERS_NAMED]),
             effect="the tasks that they run stay PENDING in this backend, and a chord with such a member never ends",
             todo="finish the deploy, and send no chords until then",
         )

@@ -16,7 +16,7 @@ from typing import Any, Final, TextIO
 from celery import current_task
 from celery.utils.log import LoggingProxy, get_logger
 
-_HANDLING: Final = logging.Logger.handle.__code__
+_LOGGER_HANDLE_CODE: Final = logging.Logger.handle.__code__
 
 
 @contextmanager
@@ -24,30 +24,30 @@ def redirected(conf: Any) -> Iterator[None]:
     """Redirect `sys.stdout` and `sys.stderr` in this context, if the application asks for that."""
     logger = get_logger("celery.redirected")
     is_set = any("redirect_stdouts" in name.lower() for name in conf.without_defaults())
-    has_handler = any(not isinstance(one, logging.NullHandler) for one in logger.handlers)
+    has_handler = any(not isinstance(handler, logging.NullHandler) for handler in logger.handlers)
     # Celery's default alone is not enough, because a program may be reading what tasks print on stdout.
     if not (conf.worker_redirect_stdouts and (is_set or has_handler)):
         yield
         return
     proxy = LoggingProxy(logger, conf.worker_redirect_stdouts_level)
-    with _replaced("stdout", proxy), _replaced("stderr", proxy):
+    with _replacing_stream("stdout", proxy), _replacing_stream("stderr", proxy):
         yield
 
 
 @contextmanager
-def _replaced(name: str, proxy: Any) -> Iterator[None]:
+def _replacing_stream(name: str, proxy: Any) -> Iterator[None]:
     stream = getattr(sys, name)
     if stream is None or isinstance(stream, LoggingProxy):  # it is closed, or the application has redirected it
         yield
         return
-    setattr(sys, name, _Stream(stream, proxy))
+    setattr(sys, name, _RedirectingStream(stream, proxy))
     try:
         yield
     finally:
         setattr(sys, name, stream)
 
 
-class _Stream:
+class _RedirectingStream:
     """Stands for a standard stream."""
 
     def __init__(self, stream: TextIO, proxy: Any) -> None:
@@ -77,6 +77,6 @@ def _is_from_task() -> bool:
     if not current_task:
         return False
     frame = inspect.currentframe()
-    while frame is not None and frame.f_code is not _HANDLING:
+    while frame is not None and frame.f_code is not _LOGGER_HANDLE_CODE:
         frame = frame.f_back
     return frame is None

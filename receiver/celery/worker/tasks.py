@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.handler.transaction import Transaction
 
-_FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
+_FAILURE_STATES: Final = frozenset(STATES) - {"SUCCEEDED"}
 
 
 class TaskRegistrar:
@@ -55,13 +55,13 @@ class TaskRegistrar:
 
     def __init__(self, app: App) -> None:
         self._app, self._celery = app, app.celery
-        self._names: set[str] = set()
-        self._queues: set[str] = set()
-        self._functions = 0
+        self._task_names: set[str] = set()
+        self._queue_names: set[str] = set()
+        self._attached_function_count = 0
         self._has_backend = backend.is_used_by(self._celery)
         self._handlers = Handlers(self._celery)
-        self._failures = Router()
-        self._failures.ignore("*")
+        self._failure_functions = Router()
+        self._failure_functions.ignore("*")
         if not isinstance(self._celery.connection_for_write().transport, Transport):
             problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
             if unread := misspelt.check_prefixed_setting(self._celery, "broker_transport"):
@@ -74,29 +74,29 @@ class TaskRegistrar:
         aio_pool.bypass_tracer()
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-            app.on(name)(self._pass_on)
-        for_notices = register(
+            app.on(name)(self._dispatch_by_task_label)
+        revocation_handler = register(
             self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
         )
-        app.add_handler(for_notices, None)
+        app.add_handler(revocation_handler, None)
         if self._has_backend:
-            self._add_announcers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
+            self._add_announcement_handlers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
         """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
         celery = self._celery
         try:
-            for name in sorted(celery.tasks.keys() - self._names):
-                self._add(celery.tasks[name])
-                self._names.add(name)
-            for queue in sorted(celery.amqp.queues.keys() - self._queues):
+            for name in sorted(celery.tasks.keys() - self._task_names):
+                self._add_task(celery.tasks[name])
+                self._task_names.add(name)
+            for queue in sorted(celery.amqp.queues.keys() - self._queue_names):
                 self._add_queue(queue)
-                self._queues.add(queue)
-            for task, success, function in RESULT_FUNCTIONS[self._functions :]:
-                if task.name in self._names:
-                    self._attach(celery.tasks[task.name], success, function)
-                self._functions += 1
+                self._queue_names.add(queue)
+            for task, is_for_success, function in RESULT_FUNCTIONS[self._attached_function_count :]:
+                if task.name in self._task_names:
+                    self._attach_result_function(celery.tasks[task.name], is_for_success, function)
+                self._attached_function_count += 1
         except (InvalidConfiguration, TypeError, ValueError) as error:
             raise SettingsError("Celery's tasks", f"cannot be used: {error}") from None
 
@@ -107,11 +107,11 @@ class TaskRegistrar:
             LARGE_HANDLER: bodies.wrap_task_handler(self._handlers.run),
         }.items():
             self._add_handler(function, name, version_for_queue(queue), queue)
-        self._add_announcers(self._handlers.announce, version_for_queue(queue), queue)
+        self._add_announcement_handlers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
-            self._add_announcers(self._handlers.announce, backend_version_of(queue), queue)
+            self._add_announcement_handlers(self._handlers.announce, backend_version_of(queue), queue)
 
-    def _add_announcers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
+    def _add_announcement_handlers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
         for name, function in {
             ANNOUNCE_HANDLER: announce,
             LARGE_ANNOUNCE_HANDLER: bodies.wrap_announcement_handler(announce),
@@ -124,7 +124,7 @@ class TaskRegistrar:
         self._app.add_handler(handler, queue)
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
-    def _add(self, task: Any) -> None:
+    def _add_task(self, task: Any) -> None:
         failures.register_task_code(task)
         awaiting.prepare_task(task)
         name = name_of(task.name)
@@ -132,37 +132,37 @@ class TaskRegistrar:
         self._add_handler(self._handlers.run, name, "v1", queue)
         if not task.name.startswith("celery."):  # Celery's banner leaves its own tasks out in the same way
             self._app.note_task(task.name, queue)
-        self._app.on(name, state=_FAILURES)(partial(self._failed, task))
+        self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
         if self._has_backend:
-            self._app.add_resolution(name, UserFunction(partial(self._resolved, task)))
+            self._app.add_resolution(name, UserFunction(partial(self._on_resolved_as_success, task)))
         for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
-            for carrier in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-                self._app.add_body(carrier, versions, UserFunction(self._pass_on))
-            for caller in (name, *MAP_TASKS):
-                self._app.add_body(caller, versions, UserFunction(self._handlers.run_body))
+            for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
+                self._app.add_body(shared_handler, versions, UserFunction(self._dispatch_by_task_label))
+            for handler_name in (name, *MAP_TASKS):
+                self._app.add_body(handler_name, versions, UserFunction(self._handlers.run_body))
 
-    def _attach(self, task: Any, success: bool, function: Any) -> None:
-        if not success:
-            self._failures.on(name_of(task.name))(function)
+    def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
+        if not is_for_success:
+            self._failure_functions.on(name_of(task.name))(function)
         elif is_exactly_once(task):
             raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         else:
             self._app.on(name_of(task.name), state="SUCCEEDED")(with_decoded_result(function, task.run))
             self._handlers.keeps_value.add(task.name)
 
-    async def _failed(self, task: Any, tx: Transaction, event: Event) -> None:
+    async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
         # Celery has learnt of such a failure when the task came to need its review.
-        resolved_by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)
+        is_resolved_by_operator = event.state == "FAILED" and not (event.attempt_id or event.decision)
         has_backend = self._handlers.has_our_backend(task)
         # Without an attempt, a code is a person's own choice.
-        is_cancelled_by_person = event.state == "CANCELLED" and not event.attempt_id and has_backend
-        if is_cancelled_by_person or (event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person):
+        is_cancelled_by_operator = event.state == "CANCELLED" and not event.attempt_id and has_backend
+        if is_cancelled_by_operator or (event.error_code not in CODES_KNOWN_TO_CELERY and not is_resolved_by_operator):
             await announcing.send_announcement(tx, event, task, has_backend=has_backend)
-        await self._failures(tx, event)
+        await self._failure_functions(tx, event)
 
-    async def _resolved(self, task: Any, tx: Transaction, event: Event) -> None:
+    async def _on_resolved_as_success(self, task: Any, tx: Transaction, event: Event) -> None:
         """A person has decided that a task has succeeded, so its chain goes on with the value that they have given."""
         from receiver.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
 
@@ -171,7 +171,7 @@ class TaskRegistrar:
         if (function := self._app.own_function_for(event)) is not None:
             await running.run(function, transaction.call_of(tx), [event])
 
-    async def _pass_on(self, tx: Transaction, event: Event) -> None:
+    async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 

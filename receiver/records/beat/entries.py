@@ -22,21 +22,21 @@ if TYPE_CHECKING:
 
 MAX_ENTRIES: Final = 1000
 
-_OBSTACLE: Final = "the entry "
+_OBSTACLE_PREFIX: Final = "the entry "
 """Begins an `error` that lasts as long as its cause. Any other is the class of the exception of the last run."""
-LOCKED_ERROR: Final = f"{_OBSTACLE}is locked by another transaction"
+LOCKED_ERROR: Final = f"{_OBSTACLE_PREFIX}is locked by another transaction"
 
-_TEXT_LENGTH: Final = 255
-_ARGUMENTS: Final = re.compile(r"(?<=\w)\(.*", re.DOTALL)
+_MAX_TEXT_LENGTH: Final = 255
+_CALL_ARGUMENTS: Final = re.compile(r"(?<=\w)\(.*", re.DOTALL)
 
 _SCOPE: Final = "consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
 _ENTRY: Final = f"{_SCOPE} AND entry_id = %(entry_id)s"
-_FORGOTTEN: Final = "removed_at <= UTC_TIMESTAMP(6) - INTERVAL %(remember_s)s SECOND"
-_READ: Final = (
+_IS_EXPIRED: Final = "removed_at <= UTC_TIMESTAMP(6) - INTERVAL %(remember_s)s SECOND"
+_READ_ROWS: Final = (
     "SELECT entry_id, name, task, schedule, last_run_at, runs, error, removed_at IS NOT NULL FROM receiver_beat"
-    f" WHERE {_SCOPE} AND ({_FORGOTTEN}) IS NOT TRUE"
+    f" WHERE {_SCOPE} AND ({_IS_EXPIRED}) IS NOT TRUE"
 )
-_ENTRIES: Final = sql(
+_READ_CURRENT_ENTRIES: Final = sql(
     "SELECT name, task, schedule, last_run_at, runs, error FROM receiver_beat WHERE $scope AND removed_at IS NULL"
     " ORDER BY name, entry_id LIMIT $most"
 )
@@ -49,7 +49,7 @@ _WRITE: Final = (
 )
 _SET_ERROR: Final = f"UPDATE receiver_beat SET error = %(error)s WHERE {_ENTRY}"
 _MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) WHERE {_ENTRY}"
-_DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_FORGOTTEN} LIMIT 1000"
+_DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_IS_EXPIRED} LIMIT 1000"
 
 
 class BeatWriter(Protocol):
@@ -58,7 +58,7 @@ class BeatWriter(Protocol):
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """Execute a statement with parameters such as `%(name)s`, and return its rows."""
 
-    def write_task(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
+    def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
         """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
 
 
@@ -94,38 +94,40 @@ def entry_id_of(name: str) -> str:
 
 def display_name(name: str) -> str:
     """Return a name without arguments. Unless it gets a name, `add_periodic_task` uses the text of the whole call."""
-    return _fitting(_ARGUMENTS.sub("(...)", str(name)))
+    return _fit_column(_CALL_ARGUMENTS.sub("(...)", str(name)))
 
 
 def make_row(name: str, task: str, schedule: object, last_run_at: datetime, runs: int) -> EntryRow:
     """Return the row for an entry. Like Celery, this takes a time without a zone for UTC."""
-    described = " ".join(repr(schedule).split()).removeprefix("<").removesuffix(">")
+    schedule_text = " ".join(repr(schedule).split()).removeprefix("<").removesuffix(">")
     if last_run_at.tzinfo is not None:
         last_run_at = last_run_at.astimezone(UTC).replace(tzinfo=None)
-    return EntryRow(entry_id_of(name), display_name(name), _fitting(str(task)), _fitting(described), last_run_at, runs)
+    return EntryRow(
+        entry_id_of(name), display_name(name), _fit_column(str(task)), _fit_column(schedule_text), last_run_at, runs
+    )
 
 
 def invalid_schedule_error(error: Exception) -> str:
     """Return the `error` of an entry whose next run cannot be calculated, such as one for 31 April."""
-    return _fitting(f"{_OBSTACLE}has no next run ({class_name(error)})")
+    return _fit_column(f"{_OBSTACLE_PREFIX}has no next run ({class_name(error)})")
 
 
-def _fitting(text: str) -> str:
-    return text.encode(errors="backslashreplace").decode()[:_TEXT_LENGTH]
+def _fit_column(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()[:_MAX_TEXT_LENGTH]
 
 
 async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MAX_ENTRIES) -> list[BeatEntry]:
     """Return the first entries by name. Only call this if there is a lease, because the table may be missing."""
-    rows = await transaction.fetch(_ENTRIES, {**scope, "most": most})
+    rows = await transaction.fetch(_READ_CURRENT_ENTRIES, {**scope, "most": most})
     return [
         BeatEntry(name, task, schedule, last_run_at.replace(tzinfo=UTC) if runs else None, runs, error)
         for name, task, schedule, last_run_at, runs, error in rows
     ]
 
 
-def read_rows(writer: BeatWriter, scope: Mapping[str, str], remember_s: int) -> dict[str, EntryRow]:
+def read_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> dict[str, EntryRow]:
     """Return the rows by their ids, with those that were removed less than `remember_s` ago."""
-    rows = writer.execute(_READ, {**scope, "remember_s": remember_s})
+    rows = writer.execute(_READ_ROWS, {**scope, "remember_s": keep_removed_s})
     return {row[0]: EntryRow(*row) for row in rows}
 
 
@@ -146,25 +148,27 @@ def set_error(writer: BeatWriter, scope: Mapping[str, str], name: str, error: st
 
 
 def replace_all(
-    writer: BeatWriter, scope: Mapping[str, str], stored: Mapping[str, EntryRow], wanted: Iterable[EntryRow]
+    writer: BeatWriter, scope: Mapping[str, str], stored: Mapping[str, EntryRow], current: Iterable[EntryRow]
 ) -> None:
     """Make the table have the `wanted` rows, and mark all others as removed. A run's error is kept."""
-    left = dict(stored)
-    for row in wanted:
-        before = left.pop(row.entry_id, None)
-        of_run = before.error if before and before.error and not before.error.startswith(_OBSTACLE) else None
-        after = row._replace(error=row.error or of_run)
-        if after != before:
-            write_row(writer, scope, after)
-    for row in left.values():
+    remaining = dict(stored)
+    for row in current:
+        old_row = remaining.pop(row.entry_id, None)
+        last_run_error = (
+            old_row.error if old_row and old_row.error and not old_row.error.startswith(_OBSTACLE_PREFIX) else None
+        )
+        new_row = row._replace(error=row.error or last_run_error)
+        if new_row != old_row:
+            write_row(writer, scope, new_row)
+    for row in remaining.values():
         if not row.is_removed:
             writer.execute(_MARK_REMOVED, {**scope, "entry_id": row.entry_id})
 
 
-def delete_expired_rows(writer: BeatWriter, scope: Mapping[str, str], remember_s: int) -> None:
+def delete_expired_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> None:
     """Delete rows that were removed `remember_s` ago, if the account may. Otherwise, they stay unused."""
     try:
-        writer.execute(_DELETE, {**scope, "remember_s": remember_s})
+        writer.execute(_DELETE, {**scope, "remember_s": keep_removed_s})
     except pymysql.OperationalError as error:
         if error.args[0] != TABLE_DENIED:
             raise

@@ -26,11 +26,11 @@ LEASE_NAME: Final = "beat"
 LEASE_S: Final = 15
 
 _SELECT: Final = "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
-_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> ''")
+_READ_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> ''")
 READ_LEASES_OF_ALL_QUEUES: Final = (
     f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
 )
-_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
+_READ_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (
     "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
     " AND name = %(name)s FOR UPDATE"
@@ -83,7 +83,7 @@ def parse_lease(value: str, renewed_at: datetime, now: datetime) -> Lease:
 
 async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Lease | None:
     """Return the lease, or None if the workers do not use `--beat`."""
-    row = await if_migrated(transaction.fetch_one(_LEASE, {**scope, "name": LEASE_NAME}))
+    row = await if_migrated(transaction.fetch_one(_READ_LEASE, {**scope, "name": LEASE_NAME}))
     return None if row is None else parse_lease(*row)
 
 
@@ -95,27 +95,27 @@ def is_available(lease: Lease | None, token: str) -> bool:
 async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
     """Begin a turn, unless another worker is in charge. Return whether it has begun."""
     value = await state.setdefault(transaction, scope, LEASE_NAME, "")
-    ((renewed_at, now),) = await transaction.fetch(_TIMES, {**scope, "name": LEASE_NAME})
-    earlier = parse_lease(value, renewed_at, now) if value else None
-    if not is_available(earlier, token):
+    ((renewed_at, now),) = await transaction.fetch(_READ_TIMES, {**scope, "name": LEASE_NAME})
+    previous = parse_lease(value, renewed_at, now) if value else None
+    if not is_available(previous, token):
         return False
-    failure = earlier.holder.failure if earlier else None
-    await _write(transaction, scope, Holder(token, *candidate, now.replace(tzinfo=UTC), failure))
+    failure = previous.holder.failure if previous else None
+    await _write_holder(transaction, scope, Holder(token, *candidate, now.replace(tzinfo=UTC), failure))
     return True
 
 
-async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: str, works: bool) -> bool:
+async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: str, has_caught_up: bool) -> bool:
     """Extend a turn, and return whether it still has the lease. If its scheduler `works`, forget an earlier failure."""
-    holder = _if_ours(await state.read(transaction, scope, LEASE_NAME, lock=True), token)
+    holder = _holder_with_token(await state.read(transaction, scope, LEASE_NAME, lock=True), token)
     if holder is not None:
-        await _write(transaction, scope, replace(holder, failure=None) if works else holder)
+        await _write_holder(transaction, scope, replace(holder, failure=None) if has_caught_up else holder)
     return holder is not None
 
 
 async def release(transaction: Transaction, *, scope: Mapping[str, str], token: str, failure: str | None) -> None:
     """End a turn, so that another worker need not wait for the end of its lease."""
-    if holder := _if_ours(await state.read(transaction, scope, LEASE_NAME, lock=True), token):
-        await _write(transaction, scope, replace(holder, token="", failure=failure or holder.failure))
+    if holder := _holder_with_token(await state.read(transaction, scope, LEASE_NAME, lock=True), token):
+        await _write_holder(transaction, scope, replace(holder, token="", failure=failure or holder.failure))
 
 
 def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> bool:
@@ -124,13 +124,13 @@ def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> 
     Time does not matter here: until another worker has replaced the token, none has read the state.
     """
     rows = writer.execute(_LOCK, {**scope, "name": LEASE_NAME})
-    return _if_ours(rows[0][0] if rows else None, token) is not None
+    return _holder_with_token(rows[0][0] if rows else None, token) is not None
 
 
-def _if_ours(value: str | None, token: str) -> Holder | None:
+def _holder_with_token(value: str | None, token: str) -> Holder | None:
     holder = msgspec.json.decode(value, type=Holder) if value else None
     return holder if holder is not None and compare_digest(holder.token, token) else None
 
 
-async def _write(transaction: Transaction, scope: Mapping[str, str], holder: Holder) -> None:
+async def _write_holder(transaction: Transaction, scope: Mapping[str, str], holder: Holder) -> None:
     await state.write(transaction, scope, LEASE_NAME, msgspec.json.encode(holder).decode())

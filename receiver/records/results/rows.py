@@ -36,7 +36,7 @@ _REPLACED_PIECES_S: Final = 60
 """Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced.
 The next state cannot delete them itself, because a reader asks for them only after it has read their state."""
 
-_PIECES: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
+_PIECES_REFERENCE: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
 _INSERT: Final = (
@@ -50,16 +50,16 @@ def _replace_if(condition: str, *columns: str) -> str:
     return ", ".join(f"{name} = IF({condition}, new.{name}, receiver_results.{name})" for name in columns)
 
 
-_OLD_SUCCESS: Final = "receiver_results.state = 'SUCCESS'"
+_HAS_SUCCESS: Final = "receiver_results.state = 'SUCCESS'"
 _NOT_OLDER: Final = "COALESCE(receiver_results.ended_at <= new.ended_at, TRUE)"
-_FIRST_SUCCESS: Final = f"new.state = 'SUCCESS' AND NOT {_OLD_SUCCESS}"
-_END: Final = _INSERT.format("%(task_id)s, %(ended_at)s")
-_OF_END: Final = ("content", "task_id", "expires_at", "due_at", "ended_at", "state")
+_FIRST_SUCCESS: Final = f"new.state = 'SUCCESS' AND NOT {_HAS_SUCCESS}"
+_INSERT_OUTCOME: Final = _INSERT.format("%(task_id)s, %(ended_at)s")
+_OUTCOME_COLUMNS: Final = ("content", "task_id", "expires_at", "due_at", "ended_at", "state")
 
-WRITE_OUTCOME: Final = _END + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OF_END)
+WRITE_OUTCOME: Final = _INSERT_OUTCOME + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OUTCOME_COLUMNS)
 """The results of different tasks arrive in any order, so an earlier end of the same id replaces no later one."""
-WRITE_SECONDHAND_OUTCOME: Final = _END + _replace_if(
-    f"{_NOT_OLDER} AND NOT {_OLD_SUCCESS} OR {_FIRST_SUCCESS}", *_OF_END
+WRITE_SECONDHAND_OUTCOME: Final = _INSERT_OUTCOME + _replace_if(
+    f"{_NOT_OLDER} AND NOT {_HAS_SUCCESS} OR {_FIRST_SUCCESS}", *_OUTCOME_COLUMNS
 )
 
 _ENDED_MEANWHILE: Final = (
@@ -69,7 +69,7 @@ _ENDED_MEANWHILE: Final = (
 """The run that writes was given up, and no end of its own will follow. A retry's successor will have one."""
 # As with Redis, a success is not replaced.
 _WRITE_STATE: Final = _INSERT.format("NULL, NULL") + _replace_if(
-    f"NOT ({_OLD_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT ({_ENDED_MEANWHILE})",
+    f"NOT ({_HAS_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT ({_ENDED_MEANWHILE})",
     *("content", "expires_at", "state", "due_at"),
 )
 _OVERWRITE: Final = _INSERT.format("NULL, NULL") + _replace_if("TRUE", "content", "expires_at", "due_at")
@@ -118,8 +118,8 @@ def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S
 
 def referenced_parts(content: str) -> list[str]:
     """Return the values of `part` that a content refers to, in their order. Most contents refer to none."""
-    found = _PIECES.fullmatch(content)
-    return [f"{found[1]} {number:04}" for number in range(int(found[2]))] if found else []
+    match = _PIECES_REFERENCE.fullmatch(content)
+    return [f"{match[1]} {number:04}" for number in range(int(match[2]))] if match else []
 
 
 def join_pieces(reference: str, pieces: Sequence[bytes]) -> str | None:
@@ -134,19 +134,19 @@ def _digest(content: str) -> str:
 
 def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[CompanionWrite]:
     """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
-    content, pieces = _fitting(result_id, content)
+    content, pieces = _split_if_large(result_id, content)
     values = {"id": result_id, "part": TASK_PART, "state": state, "content": content, "expires_s": expires_s}
     return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]
 
 
 def write_group(result_id: str, content: str, expires_s: int) -> list[CompanionWrite]:
     """Return the statements that save a group."""
-    content, pieces = _fitting(result_id, content)
+    content, pieces = _split_if_large(result_id, content)
     values = {"id": result_id, "part": GROUP_PART, "state": "", "content": content, "expires_s": expires_s}
     return [*pieces, (_OVERWRITE, values)]
 
 
-def _fitting(result_id: str, content: str) -> tuple[str, list[CompanionWrite]]:
+def _split_if_large(result_id: str, content: str) -> tuple[str, list[CompanionWrite]]:
     return split_into_pieces(result_id, content, _REPLACED_PIECES_S) if len(content) > PIECE_BYTES else (content, [])
 
 

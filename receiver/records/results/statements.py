@@ -30,8 +30,8 @@ FAILED_STEPS: Final = sql(
 """A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
 written the member's state."""
 
-_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
-_THIS: Final = "WHERE result_id = $id AND part = $part"
+_TABLE_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
+_WHERE_ROW: Final = "WHERE result_id = $id AND part = $part"
 _REFERENCE: Final = "LEFT(content, 100)"
 """Enough of a content to tell which pieces it refers to."""
 DUE_PAGE: Final = sql(
@@ -40,19 +40,21 @@ DUE_PAGE: Final = sql(
     " ORDER BY due_at, result_id, part LIMIT $most"
 )
 LOCK_DUE: Final = sql(
-    f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_BY_KEY}"
+    f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_TABLE_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
 _IS_PROGRESS: Final = f"part = '{TASK_PART}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
-    f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_BY_KEY} WHERE result_id IN ($ids)"
+    f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_TABLE_BY_KEY} WHERE result_id IN ($ids)"
     f" AND (part IN ('{TASK_PART}', '{GROUP_PART}') OR LEFT(part, {len(CHORD_COPY_PREFIX)}) = '{CHORD_COPY_PREFIX}')"
 )
-LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE SKIP LOCKED")
-POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_BY_KEY} SET due_at = expires_at {_THIS}")
-POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_THIS}")
+LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_TABLE_BY_KEY} {_WHERE_ROW} FOR UPDATE SKIP LOCKED")
+POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_TABLE_BY_KEY} SET due_at = expires_at {_WHERE_ROW}")
+POSTPONE: Final = sql(
+    f"UPDATE {_TABLE_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_WHERE_ROW}"
+)
 
 WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
 """The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
 
-DELETE: Final = sql(f"DELETE FROM receiver_results {_THIS}")
+DELETE: Final = sql(f"DELETE FROM receiver_results {_WHERE_ROW}")

@@ -18,7 +18,7 @@ INSERT: Final = (
     " AS new ON DUPLICATE KEY UPDATE revoked_at = new.revoked_at, terminate_signal = new.terminate_signal"
 )
 
-_TARGET_LENGTH: Final = 255
+_MAX_TARGET_LENGTH: Final = 255
 
 
 class Target(NamedTuple):
@@ -41,17 +41,17 @@ class Revocation(NamedTuple):
 
 def make_target(kind: TargetKind, text: str) -> Target:
     """Return a target that fits into its column. Stored rows have this form, so it may never change."""
-    if len(text) > _TARGET_LENGTH:
+    if len(text) > _MAX_TARGET_LENGTH:
         text = hashlib.sha256(text.encode()).hexdigest()
     return Target(kind, text)
 
 
-def insert_parameters(revoked: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
+def insert_parameters(target: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
     """Return the parameters of `INSERT`."""
     return {
-        "kind": revoked.kind,
+        "kind": target.kind,
         # As hexadecimal digits, no character set of the application's connection can change it.
-        "target_hex": revoked.text.encode().hex(),
+        "target_hex": target.text.encode().hex(),
         "queue_id": queue_id,
         "terminate_signal": terminate_signal,
     }

@@ -22,11 +22,13 @@ FIND: Final = sql(_FIND)
 FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})")
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
-_OF_TASK: Final = "WHERE kind = 'key' AND target = $key"
+_WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
 TRY_LOCK_OF_TASK: Final = sql(
-    f"SELECT queue_id FROM {_REVOCATIONS} {_OF_TASK} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
+    f"SELECT queue_id FROM {_REVOCATIONS} {_WHERE_TASK_KEY} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
 )
-RENEW: Final = sql(f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_OF_TASK} AND queue_id = $queue_id")
+RENEW: Final = sql(
+    f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_WHERE_TASK_KEY} AND queue_id = $queue_id"
+)
 OLDEST: Final = sql(
     "SELECT revoked_at FROM receiver_revocations WHERE queue_id IN ($queues) ORDER BY revoked_at LIMIT 1"
 )
@@ -45,44 +47,48 @@ BLOCKED_AT: Final = sql(
 """A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
 
 
-async def find_revocations(rows: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
+async def find_revocations(reader: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
     """Return at least the revocations of these targets, or None if nobody revokes tasks. Safe to cancel."""
-    return _revocations_in(await rows.fetch_if_migrated(FIND, **_values_of(targets)))
+    return _parse_revocations(await reader.fetch_if_migrated(FIND, **_find_parameters(targets)))
 
 
 async def find_revocations_and_awaited(
-    rows: RowReader, targets: Collection[Target], result_ids: list[str]
+    reader: RowReader, targets: Collection[Target], result_ids: list[str]
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `revocations_of`. The same query finds those of `result_ids` for whose values a reader waits."""
     if targets and result_ids:
         try:
-            found = await rows.fetch(FIND_WITH_AWAITED, ids=result_ids, **_values_of(targets))
+            rows = await reader.fetch(FIND_WITH_AWAITED, ids=result_ids, **_find_parameters(targets))
         except NotCommitted as error:
             # A problem of the results' table must not hide a revocation.
             if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED, LOCK_WAIT_TIMEOUT}:
                 raise
         else:
-            awaited = [result_id for kind, result_id, _, _ in found if kind == AWAITED]
-            return _revocations_in([row for row in found if row[0] != AWAITED]), awaited
-    return await find_revocations(rows, targets), []
+            awaited = [result_id for kind, result_id, _, _ in rows if kind == AWAITED]
+            return _parse_revocations([row for row in rows if row[0] != AWAITED]), awaited
+    return await find_revocations(reader, targets), []
 
 
-def _values_of(targets: Collection[Target]) -> dict[str, list[str]]:
+def _find_parameters(targets: Collection[Target]) -> dict[str, list[str]]:
     kinds, texts = sorted({target.kind for target in targets}), sorted({target.text for target in targets})
     return {"kinds": [*kinds], "targets": texts}
 
 
-def _revocations_in(found: list[tuple[Any, ...]]) -> list[tuple[Target, Revocation]] | None:
-    if not found:
+def _parse_revocations(rows: list[tuple[Any, ...]]) -> list[tuple[Target, Revocation]] | None:
+    if not rows:
         return None
-    return [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in found if kind]
+    return [
+        (Target(kind, text), Revocation(valid_time(revoked_at), signal))
+        for kind, text, revoked_at, signal in rows
+        if kind
+    ]
 
 
-async def find_written_at(rows: RowReader, key: str) -> datetime | None:
+async def find_written_at(reader: RowReader, key: str) -> datetime | None:
     """Return when the application wrote the task with this key, or None if it has no row. Safe to cancel."""
-    ((created_at,),) = await rows.fetch(SENT_AT, key=key)
+    ((created_at,),) = await reader.fetch(SENT_AT, key=key)
     if created_at is None:
         return None
-    ids = [after_join_id(key, queue_id) for queue_id in (rows.scope["queue_id"], NO_QUEUE)]
-    found = await rows.fetch_if_migrated(BLOCKED_AT, ids=ids, written_at=valid_time(created_at))
-    return valid_time((found and found[0][0]) or created_at)
+    join_ids = [after_join_id(key, queue_id) for queue_id in (reader.scope["queue_id"], NO_QUEUE)]
+    rows = await reader.fetch_if_migrated(BLOCKED_AT, ids=join_ids, written_at=valid_time(created_at))
+    return valid_time((rows and rows[0][0]) or created_at)
