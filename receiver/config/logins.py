@@ -1,7 +1,9 @@
-"""Which DSN stands for a database of Django, whose backend gives each new connection its user and password.
+"""Read the DSN of the receiver's database, whose credentials can come from Django's database backend.
 
-Settings are passed on as variables, but the backend's password must be in none: it may be a token that expires, and
-every child process would inherit it. So the DSN only has what DATABASES has, and its text leads to the backend.
+A custom backend of Django can compute the user and password for each new connection. Our settings are passed on as
+environment variables, but such a password must be in none: it may be a token that expires, and every child process
+would inherit it. So the DSN in the variable only has what DATABASES has. `receiver.django.config` registers a function
+under the text of that DSN, and connections call it for the current credentials.
 """
 
 from __future__ import annotations
@@ -24,17 +26,20 @@ _login_backends: Final[dict[str, Callable[[], str]]] = {}
 
 
 def register_login_backend(dsn_text: str, get_current_dsn: Callable[[], str]) -> None:
-    """Let connections with this DSN call `ask`, which is like `again` of `DSN.parse`."""
+    """Let connections with this DSN call `get_current_dsn` for a DSN with the current credentials."""
     _login_backends[dsn_text] = get_current_dsn
 
 
 def has_login_backend(variables: Mapping[str, str]) -> bool:
-    """Return whether only this process knows how to log in with the DSN in these variables."""
+    """Whether the DSN in these variables has such a function, so that only this process knows how to log in."""
     return variables.get(DSN_VARIABLE) in _login_backends
 
 
 def time_zone_after(init_command: str) -> str:
-    """Return the zone of the application's NOW(). Neither Django nor SQLAlchemy sets one for MySQL."""
+    """Return the session time zone of an application's connection that has run this `init_command`.
+
+    Neither Django nor SQLAlchemy sets one for MySQL, so it is the server's unless the command sets it.
+    """
     match = _SET_TIME_ZONE.search(init_command)
     return match[1] if match else SERVER_ZONE
 

@@ -10,4 +10,4 @@ PREFIXED_URL_SETTING: Final = "CELERY_RECEIVER_DATABASE_URL"
 """Celery only finds the setting under this name with a namespace, which Flask-CeleryExt and old projects lack."""
 
 dsns_from_celery: Final[set[str]] = set()
-"""The DSNs that were made of that setting, so that a message about one can name its source."""
+"""The DSNs that were made from that setting, so that an error message about one can name its source."""

@@ -1,4 +1,8 @@
-"""How long tasks and messages are kept, and how a person writes that. No I/O."""
+"""Parse the retention settings, which say how long old rows are kept before workers delete them. No I/O.
+
+One setting is for tasks that have ended. The other is for the *messages* that `first_time` has recorded in order to
+recognise a duplicate.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,7 @@ class Retention(NamedTuple):
 
 
 EMBEDDED_RETENTION: Final = Retention(finished=timedelta(days=7), failed=timedelta(days=30))
+"""The default for an embedded Orbit, whose tables are in the application's database."""
 
 
 def parse_retention(text: str) -> Retention | Literal["off"]:
@@ -54,7 +59,7 @@ def default_message_retention(task_retention: Retention | None) -> timedelta | N
 
 
 def split_durations(text: str) -> list[str]:
-    """Split a setting into the time for all tasks and, if it has one, the time for failed ones."""
+    """Split a setting into the duration for all tasks and, if it has one, the duration for failed ones."""
     return _FAILED_SEPARATOR.split(text, maxsplit=1)
 
 

@@ -1,4 +1,4 @@
-"""Translate a URL of SQLAlchemy into a DSN. No I/O."""
+"""Translate the SQLAlchemy URL in Celery's setting `receiver_database_url` into a DSN for our connections. No I/O."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _IGNORED_OPTIONS: Final = frozenset(
     {"sql_mode", "client_flag", "pool_size", "pool_name", "pool_reset_session", "allow_local_infile", "echo"}
     | {"get_warnings", "raise_on_warnings", "consume_results"}
 )
-"""They tune the application's own connections, like those that a DSN ignores."""
+"""These options only tune the application's own connections, like those that a DSN itself ignores."""
 _DRIVERS_WITHOUT_HOST_CHECK: Final = frozenset({"mysql+mysqldb", "mysql+mysqlconnector"})
 """With `ssl_ca` alone, these drivers accept MySQL's generated certificates, which have no host name."""
 _TLS_FILES: Final = frozenset({"ssl_ca", "ssl_cert", "ssl_key"})
@@ -71,7 +71,7 @@ def _parse_url(setting: object) -> URL:
 
 
 def _implied_ssl_mode(driver: str, options: dict[str, str]) -> str | None:
-    """Return the mode if the options mean another one to the driver than in a DSN."""
+    """Return an explicit `ssl_mode` if the TLS options mean something else to this driver than they would in a DSN."""
     tls = {name: value.lower() for name, value in options.items() if name.startswith(("ssl", "tls"))}
     if driver in _DRIVERS_WITHOUT_HOST_CHECK and "ssl_ca" in tls and tls.keys() <= _TLS_FILES:
         return "VERIFY_CA"

@@ -1,4 +1,9 @@
-"""Which Orbit a command uses."""
+"""Decide whether a command uses an embedded or a separate Orbit, and give it the settings for the embedded one.
+
+An embedded Orbit is the task server as a child process (a node), with its tables in the application's database.
+Installing it records its queue in that database. A separate Orbit is named by settings such as its URL. `variables` are
+the environment variables, or a mapping like them.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +26,14 @@ NOT_RECORDED: Final = (
 
 
 class NodeAddress(Protocol):
-    """What a client needs to know of a node."""
+    """What a client needs in order to connect to a node."""
 
     url: str
     token: Secret
 
 
 def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
-    """Whether the settings leave it to the database. Raises the errors of wrong settings."""
+    """Whether the settings allow an embedded Orbit, so the database decides. Raises the errors of wrong settings."""
     if asked_for:
         refuse_separate_url(variables)
         return True
@@ -40,17 +45,18 @@ def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
 
 
 def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
-    """Whether the database's embedded Orbit is to be used. A Django project has `asked_for` it with its app.
+    """Whether the database's embedded Orbit is to be used.
 
-    The database is only asked if the settings have nothing of a separate Orbit. This blocks. Raises EmbeddedFailed,
-    DatabaseError, and the errors of wrong settings.
+    `asked_for` is true in a Django project that has the embedded app in INSTALLED_APPS. The database is only queried if
+    no setting names a separate Orbit. This blocks. Raises EmbeddedFailed, DatabaseError, and the errors of wrong
+    settings.
     """
     if not may_be_embedded(variables, asked_for=asked_for):
         return False
     is_recorded = read_embedded_queue_id(variables) is not None
     if not is_recorded and has_embedded_tables(variables):
-        # A dump may be about to bring the record back. That must not count as a wrong setting, because a supervisor
-        # does not restart a worker after one. The check fails until the dump is loaded.
+        # A backup that is being loaded may be about to bring the record back. That must not count as a wrong setting,
+        # because a supervisor does not restart a worker after one. The check fails until the backup is loaded.
         migrate(variables, check=True)
         is_recorded = read_embedded_queue_id(variables) is not None
     if asked_for and not is_recorded:
@@ -59,7 +65,7 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
 
 
 def variables_for_node(node: NodeAddress, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
+    """Return `variables` with the node's URL, token and queue. Keep them out of `os.environ`, because of the token."""
     other_variables = {name: value for name, value in variables.items() if name not in SEPARATE_ORBIT_VARIABLES}
     node_variables = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}
     return other_variables | node_variables | {EMBEDDED_VARIABLE: "1"}

@@ -1,4 +1,9 @@
-"""One child process with the server's program. It ends when this process closes the link, or ends itself."""
+"""Start and stop the child process of an embedded Orbit, which is the task server on the application's database.
+
+The child gets one request: to migrate Orbit's tables (see `install`), or to serve (see `node`). The request and its
+answer pass through a socket pair, the *link*. The child exits when the link is closed, so it also ends when this
+process dies.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ if TYPE_CHECKING:
     from orbit.protocol.embedded import Request
 
 _STOP_TIMEOUT_S: Final = 3.0
-"""The child limits its own end to less, unless it is frozen."""
+"""How long `stop` waits before it kills the child. The child exits sooner by itself, unless it is frozen."""
 _POLL_INTERVAL_S: Final = 0.1
 _PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
 
@@ -46,7 +51,7 @@ class GivenUp(Exception):
 
 
 def close_in_forks(sock: socket.socket) -> None:
-    """Keep a socket from the forks of this process. One that had the link would keep the child alive."""
+    """Have forks of this process close their copy of a socket. A fork with the link would keep the child alive."""
     _sockets_to_close_in_forks.add(sock)
 
 
@@ -67,7 +72,10 @@ if hasattr(os, "register_at_fork"):
 
 
 class ServerProcess:
-    """The methods block. The request goes through the link, so no command line or environment has its token."""
+    """One child process with the server's program. The methods block.
+
+    The request goes through the link, so that its token is in no command line or environment.
+    """
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
         """Start the process, with `variables` as its environment. Raises OSError."""
@@ -95,7 +103,10 @@ class ServerProcess:
             )
 
     def answer(self, give_up: Callable[[], object] = lambda: False) -> str:
-        """Wait for the answer, and return the id of the queue. Raises EmbeddedFailed and GivenUp."""
+        """Wait for the child's answer, and return the id of the queue.
+
+        Raises EmbeddedFailed, and GivenUp as soon as `give_up` returns true.
+        """
         with selectors.DefaultSelector() as selector:
             selector.register(self._link, selectors.EVENT_READ)
             while not selector.select(_POLL_INTERVAL_S):
@@ -128,9 +139,10 @@ class ServerProcess:
 
 
 def _start_login_thread(link: socket.socket, dsn: DSN) -> None:
-    """Tell the child how to log in to MySQL, each time that it asks, because it has no Django to ask.
+    """Start a thread that tells the child how to log in to MySQL, each time that it asks.
 
-    A thread answers, and closes the link when the child has ended.
+    This is for credentials that come from Django's database backend, because the child has no Django. The thread closes
+    the socket when the child has ended.
     """
     link.setblocking(True)
     threading.Thread(target=_answer_login_requests, args=[link, dsn], name="receiver-node-logins", daemon=True).start()

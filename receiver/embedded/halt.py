@@ -1,7 +1,8 @@
-"""End a process with an embedded Orbit when its database goes back.
+"""End a worker with an embedded Orbit at once when its database is restored from a backup.
 
-Orbit's tables go back together with all others, so there is nothing to replay. But the tasks, results and outbox rows
-that the process holds belong to a time that the database no longer has. A drain would write them into it.
+An embedded Orbit is the task server with its tables in the application's database. Those tables are restored together
+with all others, so there are no results to replay. But the tasks, results and outbox rows that the process has in
+memory are newer than the backup. A graceful shutdown (drain) would write them into the restored database.
 """
 
 from __future__ import annotations
@@ -20,6 +21,6 @@ _log: Final = get_logger(__name__)
 
 
 def halt_after_restore() -> NoReturn:
-    """Log why, and end the process now. Its node and its children end with it. Can be called in any thread."""
+    """Log why, and exit now. The Orbit server and the other child processes end too. Any thread can call this."""
     _log.error("ended by a restore", reason=_RESTORE_REASON)
     exit_now(FAILURE)

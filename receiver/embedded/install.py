@@ -1,6 +1,10 @@
-"""Give a database an embedded Orbit, upgrade it, or take it away. The functions block, and are safe to repeat.
+"""Install, upgrade or stop using an embedded Orbit: the task server with its tables in the application's database.
 
-They raise EmbeddedFailed, DatabaseError, and the errors of wrong settings. The receiver's own tables must exist.
+`receiver init`, `receiver migrate` and Django's `migrate` call these functions. The server's own program, in a child
+process, creates the tables. Then the id of its queue is recorded in `receiver_state`, so the receiver's own tables must
+exist. `variables` are the environment variables, or a mapping like them.
+
+The functions block, and are safe to repeat. They raise EmbeddedFailed, DatabaseError, and the errors of wrong settings.
 """
 
 from __future__ import annotations
@@ -92,16 +96,18 @@ def forget_embedded(variables: Mapping[str, str]) -> None:
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
+    """Raise EmbeddedFailed if the database receives the results of a separate Orbit."""
     if await transaction.fetch(RECEIVED_QUEUES) and await read_embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE_ORBIT, wrong_setting=True)
 
 
 async def _record_as_embedded(transaction: Transaction, queue_id: str) -> None:
+    """Record this queue as the embedded one, and forget all others. Raises EmbeddedFailed if tasks wait for those."""
     if await read_embedded_queue(transaction) == queue_id:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
-    # A relay only sends a task that names no queue if no other queue has a receiver in its database.
+    # A worker only submits an outbox row that names no queue if no other queue has a receiver in the database.
     await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
     await write_embedded_queue(transaction, queue_id)
 
@@ -111,6 +117,8 @@ def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitabl
 
 
 def _with_connection(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
+    """Call an async function with a new connection (a `Lane`), and block until it returns."""
+
     async def run() -> T:
         async with Lane(load_dsn(variables), name="receiver-mode") as lane:
             return await use(lane)

@@ -1,4 +1,7 @@
-"""Keep an embedded node running.
+"""Run the server of an embedded Orbit (a *node*) as a child process, and restart it whenever it exits.
+
+Commands such as `receiver work` start one if Orbit's tables are in the application's database, and then talk to it by
+HTTP on the loopback address.
 
 This process holds the listening socket. So the address stays the same when the node is restarted, connections wait
 meanwhile instead of being refused, and no other program can take the port and get the token.
@@ -22,19 +25,23 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 RESTART_PAUSE_S: Final = 1.0
-"""The pause after a node could not be started again, for example because the database is away."""
+"""The pause after a failed restart, for example because the database is unavailable."""
 
 _log: Final = get_logger(__name__)
 
 
 class EmbeddedNode:
-    """The methods block. A thread starts the node again whenever it ends, until `stop`.
+    """A supervised node. The methods block. A thread restarts the node whenever it exits, until `stop` is called.
 
-    If the node has ended because its database went back, that thread ends this process instead.
+    If the node has exited because its database was restored from a backup, that thread ends this process instead.
     """
 
     def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str, connections: int) -> None:
-        """Listen. Only with `background`, the node ends leases, fires schedules and removes tasks. Raises OSError."""
+        """Open the listening socket. Raises OSError.
+
+        Only with `background` does the node also run its periodic jobs: expiring leases, firing schedules and removing
+        old tasks.
+        """
         self._variables = dict(variables)
         self._listener = socket.create_server(("127.0.0.1", 0))
         # Accepted sockets inherit this. Without it, the body of each answer would wait for a delayed TCP ACK.
@@ -58,7 +65,10 @@ class EmbeddedNode:
         self._supervisor = threading.Thread(target=self._supervise, name="receiver-node", daemon=True)
 
     def start(self, give_up: Callable[[], object]) -> str:
-        """Return the queue's id as soon as the node accepts connections. Raises EmbeddedFailed, GivenUp and OSError."""
+        """Start the node, and return the queue's id as soon as it accepts connections.
+
+        Raises EmbeddedFailed, OSError, and GivenUp as soon as `give_up` returns true.
+        """
         queue_id = self._start(give_up)
         self._supervisor.start()
         return queue_id
@@ -98,6 +108,7 @@ class EmbeddedNode:
             self._restart()
 
     def _restart(self) -> None:
+        """Try to start the node until that succeeds or `stop` is called. A repeated error is logged only once."""
         logged_reason = None
         while not self._stopping.is_set():
             try:

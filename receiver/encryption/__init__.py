@@ -1,6 +1,8 @@
-"""`encrypted=True`: the keys and the cipher. The modules `encrypted` of the App and of Celery apply them.
+"""The keys and the cipher for tasks with `encrypted=True`.
+
+`receiver.app.encrypted` and `receiver.celery.messages.encrypted` apply them to tasks.
 
 keys      reads the settings
 cipher    encrypts, decrypts, and makes the digests by which two encrypted tasks are compared
-messages  decrypts a stored message of Celery, also where Celery is not installed
+messages  decrypts a stored message of Celery, even where Celery is not installed
 """

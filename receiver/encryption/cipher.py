@@ -1,7 +1,7 @@
-"""Encrypt and decrypt with the keys of this process.
+"""Encrypt and decrypt the arguments and results of tasks with `encrypted=True`, with the keys that `keys` reads.
 
-A *ciphertext* is ASCII: the id of its key, a colon, and in base64 a nonce with the cipher's output. Stored tasks have
-this form, so it may never change.
+A *ciphertext* is ASCII: the id of its key, a colon, and in base64 a nonce followed by the cipher's output. Stored tasks
+have this format, so it may never change.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from receiver.records.outbox.inserts import DIGEST_LENGTH
 
 RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _MAX_DIGESTS: Final = 7
-"""So many fit into a label."""
+"""The digests are stored in one label of a task, and this many fit into it."""
 _NONCE_BYTES: Final = 16
 _OVERHEAD_BYTES: Final = 64
-"""More than the id, the nonce and the cipher's tag add."""
+"""An upper bound for what the key's id, the nonce and the cipher's tag add to a ciphertext."""
 
 
 class KeyMissing(InvalidConfiguration, HasSubject):
@@ -31,13 +31,14 @@ class KeyMissing(InvalidConfiguration, HasSubject):
 
 
 class Damaged(ValueError):
-    """A ciphertext is not what its key has made."""
+    """A ciphertext has been changed or cut short, so that it fails authentication."""
 
 
 def encrypt(plaintext: bytes, *, repeatable_for: str | None = None) -> str:
-    """Return the ciphertext of the first key. Raises InvalidConfiguration.
+    """Encrypt with the first configured key, and return the ciphertext. Raises InvalidConfiguration.
 
-    Equal texts have different ciphertexts, unless they are `repeatable_for` the same name.
+    The nonce is random, so equal plaintexts have different ciphertexts. With `repeatable_for`, it is derived from that
+    name instead, so that the same name and plaintext give the same ciphertext.
     """
     key = _require_keys()[0]
     if repeatable_for is None:
@@ -71,15 +72,16 @@ def key_id_of(ciphertext: str) -> str:
 
 
 def max_ciphertext_length(plain_bytes: int) -> int:
-    """Return at least the length of the ciphertext for so many bytes."""
+    """Return an upper bound for the length of the ciphertext of this many bytes."""
     return plain_bytes * 4 // 3 + _OVERHEAD_BYTES
 
 
 def argument_digests(task_key: str, arguments: bytes) -> str:
-    """Return a digest of a task's arguments for each key, separated by spaces. Raises InvalidConfiguration.
+    """Return a keyed digest of a task's arguments for each encryption key, separated by spaces.
 
-    Two tasks with one `task_key` have the same arguments if they share a digest. So they can be compared without a key,
-    and across a change of keys. Tasks with different `task_key` never share one.
+    `task_key` is the task's idempotency key. Two tasks with the same one have the same arguments if they share a
+    digest. So they can be compared without an encryption key, and across a key rotation. Tasks with different
+    idempotency keys never share a digest. Raises InvalidConfiguration.
     """
     text = b"arguments\n" + task_key.encode(errors="surrogatepass") + b"\n" + arguments
     return " ".join(key.digest(text).hex()[:DIGEST_LENGTH] for key in _require_keys()[:_MAX_DIGESTS])

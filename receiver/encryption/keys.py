@@ -1,6 +1,7 @@
-"""The settings for encryption. As for all others, a variable of the environment overrides Django's setting.
+"""Read the settings for encrypted tasks: the keys, and whether all tasks are encrypted by default.
 
-They are read for each use, because a test can override them, and a module with tasks can be imported before them.
+As for all other settings, an environment variable overrides Django's setting. They are read on each use, because a test
+can override them, and a module with tasks can be imported before Django's settings are loaded.
 """
 
 from __future__ import annotations
@@ -31,14 +32,14 @@ _BOOLEAN_BY_TEXT: Final = {"1": True, "true": True, "0": False, "false": False, 
 
 
 class Key:
-    """One key. Each purpose has a secret of its own, which is derived from it. `id` is public, and names it."""
+    """One encryption key. A separate secret is derived from it for each purpose. `id` names it, and is not secret."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
         self.id = self._derive(b"id").hex()[:8]
 
     def _derive(self, purpose: bytes) -> bytes:
-        """Stored ciphertexts depend on this, so it may never change."""
+        """Return the secret for one purpose. Stored ciphertexts depend on this, so it may never change."""
         return hmac.digest(self._secret, b"result-inbox " + purpose, "sha512")
 
     @cached_property
@@ -49,7 +50,7 @@ class Key:
         return AESSIV(self._derive(b"cipher"))
 
     def digest(self, text: bytes) -> bytes:
-        """Return a digest with which nobody can test a guess without this key."""
+        """Return an HMAC of a text. Nobody can test a guess against it without this key."""
         return hmac.digest(self._derive(b"digest"), text, "sha256")
 
     def __repr__(self) -> str:
@@ -88,7 +89,7 @@ def encrypts_all() -> bool:
 
 
 def should_encrypt(name: str, option: object) -> bool:
-    """Whether a task with this value of the option `encrypted` is encrypted. Raises InvalidConfiguration."""
+    """Whether the task `name` is encrypted, given the value of its option `encrypted`. Raises InvalidConfiguration."""
     if option is None:
         return encrypts_all()
     if not isinstance(option, bool):
@@ -98,12 +99,16 @@ def should_encrypt(name: str, option: object) -> bool:
 
 @lru_cache(maxsize=4)
 def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
-    """A file is read only once, because a worker tells Orbit only at its start which keys it has."""
+    """Return the keys for the values of `KEYS_VARIABLES`: the keys themselves, or the path of a file with them.
+
+    The result is cached, so a file is read only once, because a worker tells Orbit only at its start which keys it has.
+    """
     text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
     return _parse_keys(tuple(text.split(",")) if text else ())
 
 
 def _from_django(name: str) -> object:
+    """Return a setting of Django, or None if it is not set or this process does not use Django."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     is_loaded = settings is not None and (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
     return getattr(settings, name, None) if is_loaded else None

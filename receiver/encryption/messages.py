@@ -1,4 +1,8 @@
-"""Decrypt a stored message of Celery. `receiver.celery.messages.encrypted` has its form."""
+"""Decrypt a stored Celery message. This does not import Celery, so commands and the dashboard can use it too.
+
+A message is a JSON object, and can have two ciphertexts: one for its secret fields, such as the arguments, and one for
+its field `end`, which has the outcome of a task. `receiver.celery.messages.encrypted` writes this format.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"([0-9a-f]{{8}}:[\w+/=]+)"'.enc
 
 
 def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = json.loads) -> dict[str, Any]:
-    """Return the whole message, marked if any part of it was encrypted. Raises what `decrypt` raises."""
+    """Return the whole message, with `ENCRYPTED` true if any part was encrypted. Raises what `decrypt` raises."""
     message = dict(stored)
     if (ciphertext := find_ciphertext(stored)) is not None:
         message |= loads(decrypt(ciphertext)) | {ENCRYPTED: True}
@@ -24,11 +28,14 @@ def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = j
 
 
 def append_plaintexts(stored: bytes) -> bytes:
-    """Return a stored text, followed by what its ciphertexts say, for a search. Raises what `decrypt` raises."""
+    """Return stored JSON followed by the plaintext of each ciphertext in it, so that it can be searched.
+
+    Raises what `decrypt` raises.
+    """
     return stored + b"".join(decrypt(ciphertext.decode()) for ciphertext in _CIPHERTEXT.findall(stored))
 
 
 def find_ciphertext(part: object) -> str | None:
-    """Return the ciphertext of a stored message or of its `end`, or None if that is plain."""
+    """Return the ciphertext of a stored message or of its `end`, or None if that is not encrypted."""
     value = part.get(ENCRYPTED) if isinstance(part, Mapping) else None
     return value if isinstance(value, str) else None

@@ -1,17 +1,20 @@
-"""`receiver work --beat`: workers take turns at running Celery's own scheduler, and each due run is sent once.
+"""`receiver work --beat`: run Celery's scheduler ("beat") in one of the workers, and send each due run exactly once.
+
+The workers elect a leader with a lease in MySQL. The time for which one worker holds that lease is called a turn.
 
     worker ──forks once──▶ fork server ──forks──▶ a child for each turn, which runs the scheduler
 
-The worker holds the lease. The child commits each run: its task, its time of last run, and a check of the lease. So the
-child has nothing that is not in the database, and whatever goes wrong, it is killed and the next turn loads all again.
-That also settles a COMMIT that got no answer. `receiver.records.beat` has the lease and the entries.
+The worker holds the lease. For each due run, the child commits one transaction with the task, the entry's time of last
+run, and a check of the lease. So the child has no state that is not in the database. Whatever goes wrong, it is killed,
+and the next turn loads everything again. That also settles a COMMIT that got no answer. `receiver.records.beat` has the
+SQL for the lease and the schedule's entries.
 
-turns           the worker's side: wait for the lease, keep it while the child works, and give it up
-process         the child, and the worker's handle of it
-schedulers      which of Celery's schedulers can take turns, and the class that does so
-committing      makes a scheduler commit each run
-in_table        keeps the state of Celery's default scheduler in `receiver_beat`
-in_django       lets django-celery-beat keep its state in its own table
-connections     the child's transactions
-separate        lets a separate `celery beat` warn of an entry that a worker sends too
+turns           leader election in the worker: acquires, renews and releases the lease
+process         the child process, and the worker's handle of it
+schedulers      imports and checks the application's scheduler class, and builds the subclass that the child runs
+committing      the mixin that makes a scheduler commit each run
+in_table        that mixin for Celery's default scheduler, whose state it keeps in `receiver_beat`
+in_django       that mixin for django-celery-beat, which keeps its state in its own table
+connections     the child's MySQL transactions
+separate        lets a separate `celery beat` warn about an entry that a worker sends too
 """

@@ -1,7 +1,14 @@
-"""Make a scheduler of Celery commit each run: its tasks, its time of last run, and a check of the lease.
+"""A mixin that makes a Celery beat scheduler send each due run exactly once.
+
+With `receiver work --beat`, the workers elect a leader with a lease, and the leader runs the scheduler in a child
+process. One term as the leader is called a turn. For each due run, this mixin commits one MySQL transaction. It inserts
+the run's tasks into the outbox, stores the entry's time of last run, and checks that this turn still has the lease.
 
 Celery's `tick` decides what is due. It calls `reserve`, which advances the entry in memory, and then `apply_entry`,
 which sends the task and only logs an exception. So the transaction surrounds `apply_entry`.
+
+An *obstacle* is a text that says why an entry cannot run: its schedule is invalid, or another transaction has locked
+its row. It is stored in the entry's row in `receiver_beat`, where `receiver status` and the dashboard find it.
 """
 
 from __future__ import annotations
@@ -28,40 +35,45 @@ if TYPE_CHECKING:
     from receiver.records.beat.entries import BeatWriter, EntryRow
 
 RECHECK_S: Final = 1.0
-"""How soon the scheduler looks again at a row that another transaction holds."""
+"""How soon the scheduler checks again an entry whose row another transaction has locked."""
 
 _HEAP_PRIORITY: Final = 5
-"""Celery gives this to every entry in its heap."""
+"""The priority that Celery gives to every entry in its heap of upcoming runs."""
 
 _log: Final = get_logger(__name__)
 
 
 class Turn(Protocol):
-    """What a scheduler needs of the process that runs it."""
+    """The current term as the leader, as the scheduler sees it. `process` implements this."""
 
     scope: Mapping[str, str]
+    """The receiver's `consumer_name` and `queue_id`, which select its rows."""
     token: str
+    """The random id of this turn. The lease has it for as long as this worker is the leader."""
 
     def on_tick(self, pause_s: float) -> None:
-        """Learn that the scheduler has finished a step, and takes the next one after a pause."""
+        """Note that the scheduler has finished a tick, and begins the next one in `pause_s` seconds."""
 
     def end(self, failure: str | None = None) -> NoReturn:
-        """End the turn at once. An exception would not do, because the application's scheduler could catch it."""
+        """Exit the process at once. An exception would not do, because the application's scheduler could catch it."""
 
 
 class DueRun(NamedTuple):
-    """A due run: the entry's number of runs before it, and the entry as it is afterwards."""
+    """A run that is about to be sent: the entry's run count before it, and Celery's entry as it is afterwards."""
 
     runs_before: int
     entry_after: Any
 
 
 class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
-    """Comes before the application's scheduler among the bases of a class. A subclass says where the state is."""
+    """The mixin. It comes before the application's scheduler among the bases of a class.
+
+    The subclasses in `in_table` and `in_django` implement the methods that depend on where the entries are stored.
+    """
 
     turn: ClassVar[Turn]
     keep_removed_s: ClassVar[int]
-    """How long the row of an entry that was removed is kept."""
+    """How long the row of an entry is kept after the entry was removed from the schedule."""
 
     _reserved_run: DueRun | None = None
     _postponed_event: Any = None
@@ -70,7 +82,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._obstacles: dict[str, str | None] = {}
-        """What `receiver_beat` says keeps each entry from running, by its id."""
+        """The `error` that is stored in `receiver_beat` for each entry, by the entry's id."""
         super().__init__(*arguments, **options)
 
     def _is_entry_row_locked(self, _entry: Any) -> bool:
@@ -78,15 +90,15 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return False
 
     def _transaction_of(self, run: DueRun) -> AbstractContextManager[BeatWriter]:
-        """Return the transaction for a run."""
+        """Return a context manager for the transaction that commits a run."""
         raise NotImplementedError
 
     def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
-        """Store what the scheduler must know of a run besides its row, and return that."""
+        """Store the scheduler's own state for a run, and return the entry's new row for `receiver_beat`."""
         raise NotImplementedError
 
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterable[EntryRow]:
-        """Take from the stored rows what the scheduler must know, and return the rows for its present entries."""
+        """Restore the scheduler's state from the stored rows, and return a row for each of its current entries."""
         raise NotImplementedError
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
@@ -101,7 +113,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return pause_s
 
     def is_due(self, entry: Any) -> Any:
-        """Put an entry off while it cannot run, and let its row say why. Celery would only log an exception."""
+        """Like Celery's, but postpone an entry that cannot run, and store why. Celery would only log an exception."""
         obstacle = None
         try:
             state = super().is_due(entry)
@@ -117,6 +129,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return state
 
     def _store_obstacle(self, name: str, obstacle: str | None) -> None:
+        """Store and log why an entry cannot run, if that has changed. None clears the stored reason."""
         if obstacle == self._obstacles.get(entries.entry_id_of(name)):
             return
         try:
@@ -129,7 +142,10 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             _log.warning("scheduled task cannot run", entry=entries.display_name(name), reason=obstacle)
 
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
-        """Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`."""
+        """Synchronise `receiver_beat` with the schedule, and build Celery's heap of upcoming runs.
+
+        Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`.
+        """
         scope = self.turn.scope
         with standalone_transaction() as writer:
             stored_rows = entries.read_rows(writer, scope, self.keep_removed_s)
@@ -153,14 +169,14 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return event_t(self._when(entry, 0 if is_due else pause_s), _HEAP_PRIORITY, entry)
 
     def reserve(self, entry: Any) -> Any:
-        """Advance an entry in memory."""
+        """Advance an entry in memory, and remember the run for `_commit_reserved`."""
         runs_before = entry.total_run_count
         entry_after = super().reserve(entry)
         self._reserved_run = DueRun(runs_before, entry_after)
         return entry_after
 
     def apply_entry(self, entry: Any, *arguments: Any, **options: Any) -> None:
-        """Commit a run. A subclass can send several tasks for it, such as one for each tenant."""
+        """Send and commit a run. A subclass can send several tasks for it, such as one for each tenant."""
         self._commit_reserved(partial(super().apply_entry, entry, *arguments, **options))
 
     def apply_async(self, entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
@@ -175,7 +191,11 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             raise
 
     def _commit_reserved(self, send: Callable[[], Any]) -> Any:
-        """Commit what `send` sends. As in Celery, a run that cannot be sent is left out, so that it blocks no other."""
+        """Call `send`, and commit the tasks that it sends together with the reserved run.
+
+        If sending fails, the run is recorded with its error and without a task. As in Celery, it is skipped, so that it
+        blocks no other. A transient database error ends the turn instead, and the next turn reads what has committed.
+        """
         run, self._reserved_run = self._reserved_run, None
         if run is None:
             self.turn.end("the scheduler has sent an entry without reserving it")
@@ -209,12 +229,16 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             self._is_sending = False
 
     def _record_run(self, writer: BeatWriter, run: DueRun) -> None:
+        """Save a run, and write the entry's row with the class of the exception if sending has failed."""
         error = None if self._send_error is None else class_name(self._send_error)
         entries.write_row(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
 
     @contextmanager
     def _checking_lease(self, transaction: AbstractContextManager[BeatWriter]) -> Iterator[BeatWriter]:
-        """The lease is locked last, so that the application's code never holds up its renewal."""
+        """Run a block in a transaction that only commits if this turn still has the lease. Otherwise, end the turn.
+
+        The lease is locked last, so that the application's code never holds up its renewal.
+        """
         with transaction as writer:
             yield writer
             if not lease.lock_and_check(writer, self.turn.scope, self.turn.token):

@@ -1,4 +1,7 @@
-"""The transactions of the scheduler's child. It blocks, as Celery's scheduler does, so they do not use a lane."""
+"""MySQL transactions for the child process that runs Celery's scheduler under `receiver work --beat`.
+
+Celery's scheduler is synchronous, so these use blocking PyMySQL connections instead of the worker's async pool.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 IDLE_TIMEOUT_S: Final = 10
-"""MySQL ends the transaction of a child that is silent for so long, so a frozen one has no locks after its lease."""
+"""MySQL closes a connection that is idle for this long. That is shorter than the leader's lease, so a frozen child
+holds no locks any more when another worker takes over."""
 SET_IDLE_TIMEOUTS: Final = (
     f"SET SESSION wait_timeout = {IDLE_TIMEOUT_S}, SESSION net_read_timeout = {IDLE_TIMEOUT_S},"
     f" SESSION net_write_timeout = {IDLE_TIMEOUT_S}"
@@ -32,7 +36,10 @@ _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 
 
 class _LazyWriter:
-    """Connects at its first statement, so that the application's code before that may take its time."""
+    """A `BeatWriter` that only connects at its first statement.
+
+    So the application's code before that statement may take longer than the idle timeout.
+    """
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
@@ -58,7 +65,10 @@ class _LazyWriter:
 
 @contextmanager
 def standalone_transaction() -> Iterator[BeatWriter]:
-    """Commit a block on a new connection, which finds the primary anew after a failover. Raises the driver's errors."""
+    """Run a block in a transaction on a new connection, and commit it. Raises the driver's errors.
+
+    Connecting each time also finds the new primary after a failover.
+    """
     with ExitStack() as stack:
         writer = _LazyWriter(stack)
         yield writer
@@ -67,7 +77,10 @@ def standalone_transaction() -> Iterator[BeatWriter]:
 
 
 def is_transient(error: BaseException | None) -> bool:
-    """Whether an exception comes from an outage or from another transaction, and so says nothing about the run."""
+    """Whether an exception, or one of its causes, is an outage, a lock wait timeout or a deadlock.
+
+    Such an error says nothing about the scheduled run, which must not be skipped because of it.
+    """
     while error is not None:
         is_database_error = any(base.__name__ in _DATABASE_ERRORS for base in type(error).__mro__)
         if is_database_error and (is_outage(error) or error.args[:1] in ((LOCK_WAIT_TIMEOUT,), (DEADLOCK,))):

@@ -1,6 +1,11 @@
-"""django-celery-beat's scheduler. Each run commits on Django's connection, with the entry's row in its own table.
+"""Make django-celery-beat's `DatabaseScheduler` send each due run exactly once under `receiver work --beat`.
 
-`receiver_beat` only has a copy of the entries, for `status` and the dashboard.
+`committing.CommittingScheduler` has the general mechanism. Here, a run commits on Django's connection, together with
+the entry's row in django-celery-beat's own table (`PeriodicTask`). Our table `receiver_beat` only has a copy of the
+entries, for `receiver status` and the dashboard.
+
+The application can edit those rows at any time. Waiting for one of its locks would stop every entry, so the scheduler
+checks for a lock before it writes a row, and postpones only that entry.
 """
 
 from __future__ import annotations
@@ -43,6 +48,8 @@ def find_database_problem(model: Any) -> str | None:
 
 
 class _DjangoWriter:
+    """A `BeatWriter` on Django's connection."""
+
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
@@ -56,16 +63,20 @@ class _DjangoWriter:
 
 
 def is_locked(queryset: Any) -> bool:
-    """Whether another transaction has locked the one row of a QuerySet. Waiting for it would stop every entry.
+    """Whether another transaction has locked the single row of a QuerySet. This does not wait.
 
-    A lock that is taken just after this look still blocks the scheduler, until its turn ends. The next turn sees it.
+    A lock that is taken just after this check still blocks the scheduler, until its process is killed for being late.
+    The next process sees that lock.
     """
     with transaction.atomic(queryset.db):
         return not queryset.select_for_update(skip_locked=True).exists() and bool(queryset.exists())
 
 
 class NonBlockingEntry:
-    """Comes before `ModelEntry` among the bases. That disables a finished entry while it is asked whether it is due."""
+    """A mixin for django-celery-beat's `ModelEntry`, which keeps `is_due` from waiting for a lock.
+
+    `ModelEntry.is_due` disables and saves an entry that has expired, or that is a one-off and has run.
+    """
 
     can_save: ClassVar[Any]
     """Returns whether the entry with a name can be saved without waiting."""
@@ -73,7 +84,7 @@ class NonBlockingEntry:
     _default_now: Any
 
     def is_due(self) -> Any:
-        """Put the disabling off while it would have to wait."""
+        """Like `ModelEntry.is_due`, but postpone a finished entry while saving it would have to wait."""
         model = self.model
         has_expired = model.expires is not None and self._default_now() >= model.expires
         is_finished = has_expired or (model.one_off and model.total_run_count > 0)
@@ -83,7 +94,7 @@ class NonBlockingEntry:
 
 
 class DjangoTableScheduler(CommittingScheduler):
-    """For `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
+    """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
 
     keep_removed_s = 0
 
@@ -96,13 +107,20 @@ class DjangoTableScheduler(CommittingScheduler):
         super().__init__(*arguments, **options)
 
     def _set_idle_timeouts(self, connection: Any, **_: object) -> None:
-        """The scheduler also locks entries outside of a run, so this holds for all that it does on the connection."""
+        """Let MySQL release the locks of a frozen scheduler. This receives Django's `connection_created`.
+
+        The scheduler also locks entries outside of a run, so the timeouts are set for the whole connection.
+        """
         if connection.alias == self._entries_alias:
             with connection.cursor() as cursor:
                 cursor.execute(SET_IDLE_TIMEOUTS)
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
-        """Close the connection before a pause. MySQL may end it meanwhile, or another server become the primary."""
+        """Write the postponed entries, send at most one due run, and return the seconds until the next call.
+
+        The connection is closed before a pause, because MySQL may end it meanwhile, or another server may become the
+        primary.
+        """
         if self._postponed_entries:
             with self._preserving_date_changed():
                 self.update_from_dict(self._postponed_entries)
@@ -115,7 +133,11 @@ class DjangoTableScheduler(CommittingScheduler):
         return is_locked(self._periodic_tasks().filter(pk=entry.model.pk))
 
     def _can_save(self, name: str) -> bool:
-        """Unlike a run, a change of an entry also writes the one row that has the time of the last change."""
+        """Whether the entry with this name can be saved without waiting for a lock.
+
+        Unlike a run, a change of an entry also writes the single row of `Changes`, which has the time of the last
+        change.
+        """
         changes = self.Changes.objects.using(self._entries_alias)
         return not (is_locked(changes) or is_locked(self._periodic_tasks().filter(name=name)))
 
@@ -125,7 +147,7 @@ class DjangoTableScheduler(CommittingScheduler):
             super().setup_schedule()
 
     def update_from_dict(self, mapping: Mapping[str, Any]) -> None:
-        """Leave an entry to a later step if writing it would have to wait."""
+        """Write these entries into the table. Leave one to a later tick if writing it would have to wait."""
         writable = {name: fields for name, fields in mapping.items() if self._can_save(name)}
         self._postponed_entries = {
             name: fields for name, fields in {**self._postponed_entries, **mapping}.items() if name not in writable
@@ -134,9 +156,10 @@ class DjangoTableScheduler(CommittingScheduler):
 
     @contextmanager
     def _preserving_date_changed(self) -> Iterator[None]:
-        """Let an entry of `beat_schedule` that has never run keep the time from which it counts.
+        """Keep `date_changed` of the entries of `beat_schedule` that have never run, while a block saves them.
 
-        That time is its `date_changed`. So each turn would put its first run off, or skip one that has just become due.
+        Such an entry's first run is calculated from that time, and each new leader saves the entries again. That would
+        postpone the first run, or skip one that has just become due.
         """
         never_run = self._periodic_tasks().filter(name__in=list(self.app.conf.beat_schedule), last_run_at=None)
         restore = partial(self._restore_date_changed, {model.pk: model for model in never_run})
@@ -147,6 +170,7 @@ class DjangoTableScheduler(CommittingScheduler):
             post_save.disconnect(restore, sender=self.Model)
 
     def _restore_date_changed(self, never_run: Mapping[object, Any], instance: Any, **_: object) -> None:
+        """Undo the new `date_changed` of a saved entry, unless its schedule has changed. This receives `post_save`."""
         original = never_run.get(instance.pk)
         if original and all(
             getattr(original, key, None) == getattr(instance, key, None) for key in _SCHEDULE_FOREIGN_KEYS
@@ -155,9 +179,10 @@ class DjangoTableScheduler(CommittingScheduler):
             self._periodic_tasks().filter(pk=instance.pk).update(date_changed=original.date_changed)
 
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
-        """Bring the loaded entries up to date with their models. A run only advances the model and the heap.
+        """Bring the loaded entries up to date with their models, and then build the heap of upcoming runs.
 
-        If the table changes in the step that sends a run, the scheduler makes its heap again without loading them anew.
+        A run only advances the model and the heap. If the table changes in the tick that sends a run, the scheduler
+        builds its heap again without reloading the entries.
         """
         for entry in (self._schedule or {}).values():
             entry.last_run_at = entry.model.last_run_at or entry.last_run_at
@@ -165,10 +190,11 @@ class DjangoTableScheduler(CommittingScheduler):
         super().populate_heap(*arguments, **options)
 
     def sync(self) -> None:
-        """Write the latest runs again, as the scheduler does, but with a check of the lease.
+        """Write the latest runs again, as django-celery-beat does, but with a check of the lease.
 
-        They are committed already. But `save()` of an object from before a run takes that run back, and this repairs it
-        before the entries are loaded anew. During a run, this would close the connection with its transaction.
+        They are committed already. But if the application calls `save()` on an object that it loaded before a run, that
+        undoes the run, and this corrects it before the entries are reloaded. While a run is being sent, this does
+        nothing, because the base class would close the connection with the run's transaction.
         """
         if self._is_sending:
             return
@@ -186,12 +212,15 @@ class DjangoTableScheduler(CommittingScheduler):
                     outdated.update(last_run_at=model.last_run_at, total_run_count=model.total_run_count)
 
     def schedule_changed(self) -> bool:
-        """Do nothing during a run, for the same reason."""
+        """Return False while a run is being sent, because the base class could close the connection of that run."""
         return not self._is_sending and bool(super().schedule_changed())
 
     @contextmanager
     def _transaction_of(self, run: DueRun) -> Iterator[BeatWriter]:
-        """It begins before the task is sent, so that the rows which a subclass writes for the run commit with it."""
+        """Open the transaction of a run, and lock the entry's row.
+
+        It begins before the task is sent, so that the rows which a subclass writes for the run commit with it.
+        """
         with self._atomic() as writer:
             locked = self._periodic_tasks().select_for_update().filter(pk=run.entry_after.model.pk)
             self._require_run_count(run, locked.values_list("total_run_count", flat=True).first())
@@ -207,7 +236,7 @@ class DjangoTableScheduler(CommittingScheduler):
         return _make_row(run.entry_after.model)
 
     def _load_rows(self, _stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
-        """The scheduler itself only loads the entries that can be due within the next hours."""
+        """Yield a row for each enabled entry. The scheduler itself only loads those that can be due within hours."""
         related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
         for model in (
             self._periodic_tasks().filter(enabled=True).select_related(*related).order_by("name")[:MAX_ENTRIES]
@@ -215,7 +244,7 @@ class DjangoTableScheduler(CommittingScheduler):
             yield _make_row(model)._replace(error=self._find_schedule_error(model))
 
     def _find_schedule_error(self, model: Any) -> str | None:
-        """The scheduler silently leaves out an entry whose crontab or headers it cannot parse."""
+        """Return an error text if an entry's crontab or headers are invalid. The scheduler silently skips it then."""
         try:
             json.loads(model.headers or "{}")
             model.schedule.is_due(
@@ -226,11 +255,12 @@ class DjangoTableScheduler(CommittingScheduler):
         return None
 
     def _periodic_tasks(self) -> Any:
-        """A replica could lack the last run."""
+        """Return a QuerySet of all entries on the primary database. A replica could lack the last run."""
         return self.Model._default_manager.using(self._entries_alias)  # noqa: SLF001 - it is public
 
 
 def _make_row(model: Any) -> EntryRow:
+    """Return the row of `receiver_beat` for a `PeriodicTask`."""
     try:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule

@@ -1,4 +1,8 @@
-"""Celery's default scheduler, with its state in `receiver_beat` instead of a file."""
+"""Make Celery's default beat scheduler keep its state in the table `receiver_beat` instead of a file.
+
+`receiver work --beat` uses this. An entry's time of last run can then commit together with its task, and any worker can
+take over as the leader. `committing.CommittingScheduler` has the general mechanism.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ _log: Final = get_logger(__name__)
 
 
 class _InMemoryShelf(dict[str, Any]):
-    """Stands in for the module `shelve`, and for the shelf that it opens."""
+    """Replaces both the module `shelve` and the shelf that it opens, so that Celery writes no file."""
 
     @classmethod
     def open(cls, *_: object, **__: object) -> _InMemoryShelf:
@@ -38,11 +42,11 @@ class _InMemoryShelf(dict[str, Any]):
 
 
 class BeatTableScheduler(CommittingScheduler):
-    """For `celery.beat.PersistentScheduler` and its subclasses."""
+    """The mixin for `celery.beat.PersistentScheduler` and its subclasses."""
 
     persistence = _InMemoryShelf
-    # During a rolling deploy or after a rollback, a worker that lacks an entry can have a turn between two that have
-    # it. An entry that comes back later starts anew, as in Celery.
+    # During a rolling deploy or after a rollback, a worker that lacks an entry can be the leader between two that have
+    # it. So the entry's row is kept for a day. An entry that comes back after that starts anew, as in Celery.
     keep_removed_s = 24 * 3600
 
     def _transaction_of(self, _run: DueRun) -> AbstractContextManager[BeatWriter]:
@@ -54,6 +58,7 @@ class BeatTableScheduler(CommittingScheduler):
         return row
 
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
+        """Give each entry its stored last run and run count, and yield its row."""
         known_rows = stored or _read_schedule_file(getattr(self, "schedule_filename", None))
         for entry in self.schedule.values():
             if (row := known_rows.get(entries.entry_id_of(entry.name))) is not None:
@@ -64,6 +69,7 @@ class BeatTableScheduler(CommittingScheduler):
 
 
 def _find_schedule_error(entry: Any) -> str | None:
+    """Return an error text if an entry's next run cannot be calculated."""
     try:
         entry.is_due()
     except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
@@ -76,7 +82,7 @@ def _make_row(entry: Any) -> EntryRow:
 
 
 def _read_schedule_file(filename: str | None) -> dict[str, EntryRow]:
-    """Return what `celery beat` has left in its file, so that the very first turn goes on where that has stopped."""
+    """Return the entries in the file of `celery beat`, so that the very first leader resumes where that stopped."""
     if not filename or dbm.whichdb(str(filename)) is None:
         return {}
     try:

@@ -1,7 +1,9 @@
-"""The child that runs the scheduler for one turn, and the worker's handle of it.
+"""The child process that runs Celery's scheduler under `receiver work --beat`, and the worker's handle of it.
 
-It has a fork server of its own, as the children for tasks have. That kills it when it is late, also while the worker is
-frozen, and when the worker has died. Killing is its usual end too, because it has nothing to save.
+A worker starts a new child for each *turn*, which is one term as the elected leader; see `turns`. The children come
+from a fork server of their own, like the children that run tasks. That server is also a watchdog: it kills the child
+when a tick takes too long, even while the worker is frozen, and when the worker has died. Killing is the usual way to
+stop the child too, because it has nothing to save.
 """
 
 from __future__ import annotations
@@ -31,12 +33,14 @@ if TYPE_CHECKING:
     from receiver.celery.beat.committing import CommittingScheduler
 
 START_TIMEOUT_S: Final = 60
-"""The time for loading the entries, `beat_init` and the first step."""
+"""The time that the child has for loading the entries, for `beat_init`, and for its first tick."""
 TICK_TIMEOUT_S: Final = 20
-"""The time for each further step, which sends at most one run."""
+"""The time that it has for each further tick, which sends at most one run."""
 
 _SLOT: Final = 0
+"""The fork server numbers its children, and this one has only one at a time."""
 _KILL_GRACE_S: Final = 1
+"""A child that is late is first interrupted, so that it can report where it is stuck, and killed this much later."""
 _KILL_RETRY_S: Final = 0.1
 _TIMED_OUT: Final = "the scheduler has not answered in time"
 
@@ -46,7 +50,7 @@ class _CaughtUp(NamedTuple):
 
 
 class TurnEnded(NamedTuple):
-    """The end of a child. Without a `failure`, it has lost the lease, or its entries were out of date."""
+    """How a child has ended. If `failure` is None, it has lost the lease, or its entries were out of date."""
 
     failure: str | None
 
@@ -81,7 +85,7 @@ class SchedulerProcess:
             links.close()
 
     async def wait_for_end(self, seconds: float) -> TurnEnded | None:
-        """Wait for the child's end, and return it if it has come. Safe to cancel."""
+        """Wait up to `seconds` for the child to exit. Return how it has ended, or None if it runs. Safe to cancel."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._wait_for_exit()
@@ -93,7 +97,7 @@ class SchedulerProcess:
     async def kill(self) -> None:
         """Kill the child, and wait until it is gone. Safe to cancel."""
         while self._exit is None:
-            self._server.times.set(_SLOT, kill_at=0)  # again and again, because the child writes these times too
+            self._server.times.set(_SLOT, kill_at=0)  # repeated, because the child sets deadlines too
             self._server.look()
             await self.wait_for_end(_KILL_RETRY_S)
 
@@ -128,12 +132,13 @@ def _describe_exit(process_exit: Exit) -> str:
 
 
 def _set_deadline(times: Times, seconds: float) -> None:
+    """Tell the fork server to interrupt the child in `seconds`, and to kill it soon after that."""
     deadline = lease_clock.now() + seconds
     times.set(_SLOT, interrupt_at=deadline, kill_at=deadline + _KILL_GRACE_S)
 
 
 class _Turn:
-    """The child's side of a turn."""
+    """The child's implementation of `committing.Turn`. It moves the deadline, and reports to the worker."""
 
     def __init__(self, links: Links, times: Times) -> None:
         self._link, self._times = links.jobs, times
@@ -149,13 +154,14 @@ class _Turn:
             self._link.sendall(frame(_CaughtUp()))
 
     def end(self, failure: str | None = None) -> NoReturn:
-        """MySQL rolls an open transaction back when its connection closes."""
+        """Tell the worker why, and exit at once. MySQL rolls an open transaction back when its connection closes."""
         with suppress(OSError):
             self._link.sendall(frame(TurnEnded(failure)))
         flush_streams()
         os._exit(0)
 
     def on_timeout(self, _signal_number: int, current_frame: FrameType | None) -> NoReturn:
+        """Handle the fork server's interrupt signal: end the turn, and name the line at which the scheduler is."""
         lines = [
             f"{stack_frame.f_code.co_filename}:{line_number}"
             for stack_frame, line_number in traceback.walk_stack(current_frame)
@@ -164,13 +170,14 @@ class _Turn:
 
 
 def _run_scheduler(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
+    """The main function of the child. It runs Celery's beat service until the turn ends."""
     scheduler.turn = turn = _Turn(links, times)
     signal.signal(INTERRUPT, turn.on_timeout)
     celery.set_default()
     celery.set_current()
     try:
         service = Service(celery, scheduler_cls=scheduler)
-        service.remote_control = False  # the worker answers, as with Celery's own -B
+        service.remote_control = False  # the worker answers remote control, as with Celery's own -B
         service.start(embedded_process=True)
     except Exception as error:  # noqa: BLE001 - the application's scheduler can do anything
         turn.end(f"the scheduler has raised {class_name(error)} at {portable_line(error)}")

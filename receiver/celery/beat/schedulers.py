@@ -1,4 +1,9 @@
-"""Which of Celery's schedulers can take turns. Its state must be where it can commit with a task."""
+"""Import and check the application's beat scheduler for `receiver work --beat`, and build the subclass that it runs.
+
+`turns.BeatRunner` calls these functions when the worker starts. A due run is only sent exactly once if the scheduler's
+state can commit in the same transaction as the task. So only Celery's default scheduler, django-celery-beat and their
+subclasses are supported.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,7 @@ def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
 
 
 def require_encryption_key(celery: Any) -> None:
-    """Raise InvalidConfiguration if this worker would leave out the runs of encrypted tasks while it is in charge."""
+    """Raise InvalidConfiguration if the app has encrypted tasks but no key. As the leader, it would skip their runs."""
     if (
         encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
     ) and not configured_keys():
@@ -53,9 +58,10 @@ def require_encryption_key(celery: Any) -> None:
 
 
 def refuse_revealing_names(celery: Any) -> None:
-    """Raise InvalidConfiguration if an entry's name has arguments that are meant to be encrypted.
+    """Raise InvalidConfiguration if an entry's name contains arguments that are meant to be encrypted.
 
-    Celery logs the name, and its digest in `receiver_beat` would let somebody test a guess.
+    Without `name=`, `add_periodic_task` names an entry after the text of the whole call. Celery logs that name, and its
+    digest in `receiver_beat` would let somebody test a guess.
     """
     for name, entry in celery.conf.beat_schedule.items():
         task, arguments = entry.get("task"), [entry.get("args"), entry.get("kwargs")]
@@ -71,6 +77,7 @@ def refuse_revealing_names(celery: Any) -> None:
 
 
 def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:
+    """Return the mixin that makes this scheduler commit each run. Raises InvalidConfiguration if there is none."""
     if scheduler is Scheduler or issubclass(scheduler, PersistentScheduler):
         return BeatTableScheduler
     if _DJANGO_BEAT_MODULE not in sys.modules or not issubclass(

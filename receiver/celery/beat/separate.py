@@ -1,6 +1,7 @@
-"""Let a separate `celery beat` say so if a worker sends one of its entries too. Neither can keep the other from that.
+"""Make a separate `celery beat` process log an error if a worker with `--beat` sends one of its entries too.
 
-A second scheduler with other entries, such as one for jobs in a table of the application, is no mistake.
+Both would send each run, and neither can stop the other. The transport calls this module when it publishes a task. A
+second scheduler with other entries, such as one for jobs in a table of the application, is no mistake.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ from receiver.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, p
 from receiver.records.state import RECEIVED_QUEUES
 
 CHECK_INTERVAL_S: Final = 60
-"""The least time between two looks at the workers' entries, and so between two errors about one entry."""
+"""The least time between two reads of the workers' entries, and so between two errors about one entry."""
 
 _WORKER_BEAT_MODULE: Final = "receiver.celery.beat.process"
+"""Only a worker with `--beat` imports this module, so a process that has it is no separate `celery beat`."""
 _CLEANUP_TASK: Final = "celery.backend_cleanup"
 """Celery adds this entry to every scheduler, and a second run does no harm."""
 
@@ -57,13 +59,17 @@ def warn_about_duplicate_entry() -> None:
 
 
 def _entry_being_sent() -> Any:
-    """A message does not name its entry, but Celery's scheduler is among the callers."""
+    """Return the schedule entry whose task is being published, or None if no scheduler is publishing it.
+
+    A message does not name its entry, so this finds it in the frames of Celery's scheduler on the call stack.
+    """
     sending_methods = (Scheduler.apply_async.__code__, Scheduler.apply_entry.__code__, Scheduler.tick.__code__)
     frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if frame.f_code in sending_methods)
     return next((frame.f_locals.get("entry") for frame in frames), None)
 
 
 def _read_worker_by_entry() -> dict[tuple[str, str], str]:
+    """Return the name of the worker that runs the scheduler, by the id and task of each of its entries."""
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)

@@ -1,4 +1,9 @@
-"""The worker's side: wait for the lease, keep it while the scheduler's child works, and give it up."""
+"""Leader election for `receiver work --beat`, so that only one worker at a time runs Celery's scheduler.
+
+Each such worker polls a lease in MySQL. The one that acquires it starts the scheduler in a child process, renews the
+lease while that child runs, and releases it when the child ends or the worker shuts down. One such term as the leader
+is called a *turn*, and has a random token. `receiver.records.beat.lease` has the SQL.
+"""
 
 from __future__ import annotations
 
@@ -28,17 +33,20 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 POLL_INTERVAL_S: Final = 2.0
-"""How often a worker that is not in charge reads the lease."""
+"""How often a worker that is not the leader reads the lease."""
 RENEW_INTERVAL_S: Final = LEASE_S / 3
 PAUSE_AFTER_FAILURE_S: Final = 2 * POLL_INTERVAL_S
-"""The pause after a failed turn. It is longer than `LOOK_S`, so that another worker has the next one."""
+"""The pause after a failed turn. It is longer than the poll interval, so that another worker gets the next turn."""
 QUERY_TIMEOUT_S: Final = 4.0
 
 _log: Final = get_logger(__name__)
 
 
 class BeatRunner:
-    """A worker's part in running the scheduler. It forks, so make it before any thread. Raises InvalidConfiguration."""
+    """Runs Celery's scheduler for a worker whenever that is the leader. Raises InvalidConfiguration.
+
+    The constructor forks, so call it before any thread is started.
+    """
 
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
@@ -58,8 +66,11 @@ class BeatRunner:
 
     @asynccontextmanager
     async def taking_turns(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
-        """Take turns until the drain begins, or this context ends. After a cancellation, the lease ends by itself."""
-        # The pool's writers can all be busy with exactly_once bodies.
+        """Take part in the election until the worker begins to shut down, or this context ends.
+
+        After a cancellation, the lease expires by itself.
+        """
+        # A connection (lane) of its own, because those of the pool can all be busy with exactly_once tasks.
         async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
             election = _LeaderElection(self._server, settings, self._candidate, lanes, writer)
             election_task = asyncio.create_task(election.run_until_drain(shutdown), name="receiver-beat")
@@ -74,6 +85,8 @@ class BeatRunner:
 
 
 class _LeaderElection:
+    """The loop that acquires the lease, runs the scheduler, and releases the lease again."""
+
     def __init__(
         self, server: ForkServer, settings: ConsumeSettings, candidate: lease.Candidate, lanes: LanePool, writer: Lane
     ) -> None:
@@ -81,11 +94,12 @@ class _LeaderElection:
         self._lanes, self._writer = lanes, writer
         self._allowance = settings.allowance
         self._token = uuid4().hex
-        """Names the present turn, or else the next one."""
+        """The id of the current turn, or else of the next one."""
         self._may_have_lease = False
         self._has_warned = False
 
     async def run_until_drain(self, shutdown: Shutdown) -> None:
+        """Run the loop until the worker begins its graceful shutdown (drain), and then release the lease."""
         failure = None
         try:
             await shutdown.unless(self._run())
@@ -100,7 +114,7 @@ class _LeaderElection:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
-            with self._allowance.keeping_one_more():  # or each renewal would cause a login
+            with self._allowance.keeping_one_more():  # keep the connection open, or each renewal would log in
                 failure = await self._run_scheduler()
             if failure is None:
                 _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
@@ -110,7 +124,7 @@ class _LeaderElection:
             await asyncio.sleep(PAUSE_AFTER_FAILURE_S if failure else POLL_INTERVAL_S)
 
     async def _try_acquire(self) -> bool:
-        """Return whether a turn has begun. While another worker is in charge, this only reads."""
+        """Try to acquire the lease, and return whether a turn has begun. While another worker has it, only read."""
         try:
             current_lease = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=QUERY_TIMEOUT_S)
             if lease.is_available(current_lease, self._token):
@@ -126,7 +140,7 @@ class _LeaderElection:
         return self._may_have_lease
 
     async def _run_scheduler(self) -> str | None:
-        """Run the child until it ends or the lease is lost, and return its failure."""
+        """Run the child until it ends or the lease is lost. Return why it has failed, or None if it has not."""
         with SchedulerProcess.started(self._server, self._scope, self._token) as child:
             try:
                 while (ended := await child.wait_for_end(RENEW_INTERVAL_S)) is None:
@@ -137,7 +151,10 @@ class _LeaderElection:
                 await child.kill()
 
     async def _renew(self, *, has_caught_up: bool) -> bool:
-        """Return false if the lease is known to be lost. In doubt the child goes on, since it checks that too."""
+        """Renew the lease, and return False if it is known to be lost.
+
+        After a database error, the child goes on, because each of its transactions checks the lease too.
+        """
         renew = partial(lease.renew, scope=self._scope, token=self._token, has_caught_up=has_caught_up)
         try:
             is_ours = await self._writer.run(renew, budget_s=QUERY_TIMEOUT_S)
@@ -148,12 +165,15 @@ class _LeaderElection:
         return is_ours
 
     async def _release(self, failure: str | None) -> None:
-        """The next turn has another token, so a COMMIT of this one that is still under way cannot pass for its own."""
+        """Release the lease if this worker may have it, and choose a new token.
+
+        With the new token, a COMMIT of this turn that is still under way cannot be mistaken for one of the next turn.
+        """
         token, self._token = self._token, uuid4().hex
         may_have_lease, self._may_have_lease = self._may_have_lease, False
         if may_have_lease:
             release = partial(lease.release, scope=self._scope, token=token, failure=failure)
-            with suppress(DatabaseError):  # then the lease ends by itself
+            with suppress(DatabaseError):  # then the lease expires by itself
                 await self._writer.run(release, budget_s=QUERY_TIMEOUT_S)
 
     def _warn_once(self, error: DatabaseError) -> None:

@@ -1,11 +1,13 @@
-"""Celery's remote control. The commands and replies of kombu's mailbox pass through the table `receiver_control`.
+"""Celery's remote control (`celery inspect`, `celery control`) without a broker.
 
-replies    a reply as a message, and a message as text
+The commands and replies of kombu's mailbox are rows of the table `receiver_control`, which clients and workers poll.
+
+replies    builds the message for a reply, and the stored text of any message
 client     sends a command, and collects its replies
-database   the client's own connection
+database   the client's SQL, on a connection of its own
 listener   lets a worker poll for commands, and writes its replies
 node       executes a command with Celery's handlers
 peers      asks the running workers for their tasks, release and result backend
 counting   counts the tasks that wait in a queue
-declared   the answer to the declaration of a queue, which has that count
+declared   the result of `queue_declare`, which has that count
 """

@@ -1,4 +1,9 @@
-"""Send a command, and collect its replies."""
+"""The sending side of Celery's remote control: publish a command, and collect the workers' replies.
+
+Our kombu transport calls `publish_command` for a call such as `app.control.ping()`, and then `take_replies` when kombu
+begins to read the reply queue. Commands and replies are rows in MySQL; see `database`. kombu's *ticket* is the id that
+ties replies to their command, and a command without one wants no replies.
+"""
 
 from __future__ import annotations
 
@@ -52,5 +57,9 @@ def take_replies() -> Replies | None:
 
 
 def _confirm_revocation(celery: Any, ticket: str) -> Replies:
-    """No worker could answer, because the revocation may not be committed yet. It also holds if none is running."""
+    """Yield one made-up reply that confirms a revocation.
+
+    No worker could answer, because the revocation may not be committed yet. It also takes effect if no worker is
+    running.
+    """
     yield make_reply_message(celery.control.mailbox, ticket, _REVOCATION_REPLY)

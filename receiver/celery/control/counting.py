@@ -1,7 +1,12 @@
-"""Count the due tasks of one of Celery's queues that no worker has begun.
+"""Count the due tasks in one of Celery's queues that no worker has begun, for kombu's `queue_declare`.
 
-Most of them wait in Orbit, for which a sender has no credentials, so it asks a worker by remote control. If none
-answers, the outbox tells which tasks have no result. Without a worker, none of those is running.
+A sent task is first a row in the outbox table. A worker's relay then submits it to Orbit, the task server. So the count
+has two parts: the rows that are not relayed yet, and the tasks that wait in Orbit.
+
+A process that only sends tasks has no credentials for Orbit, so it asks a worker by remote control. If none answers, it
+counts the outbox rows whose tasks have no result yet. Without a worker, none of those is running.
+
+`queue_name` is the name of a Celery queue. `queue_id` is the id of the one queue in Orbit that has all of those.
 """
 
 from __future__ import annotations
@@ -32,17 +37,18 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 COUNT_COMMAND: Final = "outbox_count_waiting"
-"""The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
+"""The remote control command. It is also its own destination, so that a worker of 0.6.0 ignores it and logs no
+error."""
 REPLY_TIMEOUT_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
 
 
 class NotCounted(OperationalError, OSError):  # type: ignore[misc]  # - kombu ships no types
-    """The database cannot be asked. Applications catch either class for a broker that is away."""
+    """The database cannot be queried. Applications catch either base class for a broker that is unavailable."""
 
 
 def count_waiting_tasks(queue_name: str) -> int:
-    """Return the number of waiting tasks in any process. This blocks, and raises NotCounted."""
+    """Return the number of waiting tasks. Any process can call this. It blocks, and raises NotCounted."""
     try:
         worker_count = _ask_worker(queue_name)
         return _count_without_worker(queue_name) if worker_count is None else worker_count
@@ -66,9 +72,10 @@ def count_in_worker(app: App, settings: ConsumeSettings, queue_name: str) -> int
 
 
 def _count_not_relayed(queue_name: str, queue_id: str) -> int:
-    """Give the relay a moment for the rows that wait now, because one that is sent and not marked is in both counts.
+    """Count the outbox rows that are not relayed, after giving the relay a moment for those that wait now.
 
-    Later rows are left out: while tasks keep coming, the outbox always has some of that kind.
+    A row that is submitted to Orbit but not yet marked as such would be counted twice. Rows that are written during the
+    wait are left out, because while tasks keep coming, the outbox always has some in that state.
     """
     started_at = time.monotonic()
     while True:
@@ -88,6 +95,7 @@ async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:
 
 
 def _ask_worker(queue_name: str) -> int | None:
+    """Return the count from the first worker that replies, or None if there is no such reply."""
     celery = next((app for app in celery_apps() if app.conf.worker_enable_remote_control), None)
     if celery is None:
         return None
@@ -107,7 +115,7 @@ def _count_without_worker(queue_name: str) -> int:
 
 
 def _queue_id() -> str:
-    """Return Orbit's queue. A sender need not name it if only one uses the database."""
+    """Return the id of Orbit's queue. A sender need not configure it if only one queue uses the database."""
     if (configured := configured_queue()) != NO_QUEUE:
         return configured
     queue_ids = [str(queue_id) for (queue_id,) in _fetch(RECEIVED_QUEUES.sql().decode())]
@@ -117,6 +125,7 @@ def _queue_id() -> str:
 
 
 def _count_rows(query: str, queue_name: str, queue_id: str, **parameters: object) -> int:
+    """Run a COUNT query for the outbox rows of this Orbit queue and for those that name none, and add them up."""
     # As hexadecimal digits, no character set of the application's connection can change the name.
     name_hex = queue_name.encode().hex()
     return sum(

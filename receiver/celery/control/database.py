@@ -1,6 +1,8 @@
-"""The client's side of the table. Each call has its own connection, so it joins no transaction, and no fork shares it.
+"""Write a Celery remote control command into the table `receiver_control`, and poll that table for its replies.
 
-It connects as a worker does, also with Django, whose connections refuse SQL in a thread with an event loop.
+`client` calls this in the process that sends the command. Each call opens its own connection, so it joins no
+transaction of the application, and no forked process shares it. It connects as a worker does, even with Django, whose
+connections refuse SQL in a thread with an event loop.
 """
 
 from __future__ import annotations
@@ -47,7 +49,11 @@ _AMBIGUOUS_QUEUE: Final = (
 
 
 def write_command(exchange: str, message: Message) -> None:
-    """Commit a command. Raises NotOffered, and kombu's OperationalError, after which the command may be there."""
+    """Commit a command. It overwrites an expired row if there is one, and adds a row otherwise.
+
+    Raises NotOffered if remote control cannot work with this database, and kombu's OperationalError, after which the
+    command may have committed.
+    """
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
@@ -62,7 +68,10 @@ def write_command(exchange: str, message: Message) -> None:
 
 
 def read_replies(ticket: str) -> Generator[Message | None, None, None]:
-    """Yield each reply once, and None whenever there is no new one. Raises as `write_command` does."""
+    """Yield each reply to the command with this ticket once, and None whenever a poll finds no new one.
+
+    This goes on until the caller closes it, and raises what `write_command` raises.
+    """
     queue_id = configured_queue()
     seen_ids: set[str] = set()
     while True:
@@ -94,7 +103,7 @@ def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
 
 
 def _dsn_of_django() -> DSN:
-    """This needs only the settings, because a probe may skip `django.setup()`."""
+    """Return the DSN of Django's database. This only needs the settings, because a probe may skip `django.setup()`."""
     from django.db import connections
 
     from receiver.django.config import get_database_name, register_database

@@ -1,7 +1,7 @@
-"""The answer to the declaration of a queue, which only counts the queue's tasks if somebody reads that number.
+"""The result of kombu's `queue_declare`, which only counts the queue's tasks if somebody reads `message_count`.
 
 Celery declares a queue before it publishes, with the same call as an application that wants the number. Sending a task
-must not pay for a count, nor fail with it.
+must not pay for a count, nor fail because of one.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from kombu.transport.virtual.base import queue_declare_ok_t
 
 
 class Declared(queue_declare_ok_t):  # type: ignore[misc]  # - kombu ships no types
-    """kombu's tuple `(queue, message_count, consumer_count)`. As with Redis, the last is always 0."""
+    """kombu's tuple `(queue, message_count, consumer_count)` with a lazy count. As with Redis, the last is always 0."""
 
     _count: Callable[[str], int]
 
     def __new__(cls, queue: str, count: Callable[[str], int]) -> Self:
-        """What needs the number raises the errors of `count`."""
+        """`count` is called with the queue's name on first use. Whatever needs the number raises its errors."""
         declared: Self = super().__new__(cls, queue, None, 0)
         declared._count = count
         return declared

@@ -1,4 +1,8 @@
-"""Let a worker poll for commands, and write its replies. Its connections count as the receiver's."""
+"""The worker's side of Celery's remote control: poll the table `receiver_control` for commands, and write the replies.
+
+`node.ControlNode` executes each command, in a thread of its own. The connections (lanes) that are used here count
+towards the receiver's connection limit.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,9 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 POLL_INTERVAL_S: Final = 0.35
-"""Fewer than three statements a second, and most of Celery's default timeout of 1 s is left for the reply."""
+"""This makes fewer than three statements a second, and leaves most of Celery's default timeout of 1 s for the reply."""
 UNAVAILABLE_PAUSE_S: Final = 2.0
-"""The pause while the table or the database is missing."""
+"""The pause between polls while the table is missing or the database is unavailable."""
 QUERY_TIMEOUT_S: Final = 5.0
 
 _log: Final = get_logger(__name__)
@@ -38,7 +42,8 @@ _log: Final = get_logger(__name__)
 class Listener:
     """Executes each command at most once, and none that was written before this object was made.
 
-    So neither a restart nor a restore repeats a `shutdown`. While `stalled` returns a reason, nothing is answered.
+    So neither a restart nor a restored backup repeats a `shutdown`. `stalled` returns why the worker is unhealthy, or
+    None. While it returns a reason, no command is answered, not even a ping. `shut_down` begins a graceful shutdown.
     """
 
     def __init__(
@@ -54,7 +59,7 @@ class Listener:
         self._queue_id = settings.credentials.queue_id
         self._allowance = settings.allowance
         self._lanes = lanes
-        # The pool's writers can all be busy with exactly_once bodies, which may even be waiting for our reply.
+        # The pool's connections can all be busy with exactly_once tasks, which may even be waiting for our reply.
         self._writer = Lane(settings.dsn, name="receiver-control", hosts=lanes.hosts, allowance=self._allowance)
         self._thread = ThreadPoolExecutor(1, "receiver-control")
         self._stalled = stalled
@@ -69,7 +74,7 @@ class Listener:
         async with self._writer:
             polling = asyncio.create_task(self._run(), name="receiver-control")
             try:
-                with self._allowance.keeping_one_more():  # or each probe would cause a login
+                with self._allowance.keeping_one_more():  # keep the connection open, or each reply would log in
                     yield
             finally:
                 polling.cancel()
@@ -99,11 +104,12 @@ class Listener:
                 if reply := await self._execute(text):
                     await self._send_reply(queue_id, reply)
             finally:
-                if self._node.wants_shutdown:  # only now, because the end of the drain would cancel the reply
+                if self._node.wants_shutdown:  # only now, because the shutdown could cancel the reply
                     self._shut_down()
         return 0 if len(rows) == table.PAGE_SIZE else POLL_INTERVAL_S
 
     def _forget_expired(self) -> None:
+        """Forget the ids of executed commands whose rows have expired."""
         oldest = time.monotonic() - 2 * table.LIFETIME_S  # twice, because the database's clock may be set back
         self._seen_at = {message_id: seen_at for message_id, seen_at in self._seen_at.items() if seen_at > oldest}
 
@@ -123,10 +129,12 @@ class Listener:
     async def _send_reply(self, queue_id: str, reply: Reply) -> None:
         write = partial(_write_row, table.new_row_parameters(queue_id, reply.ticket, reply.text))
         await retry_transient(partial(self._writer.run, write, budget_s=QUERY_TIMEOUT_S), tries=2, pause_s=0)
-        self._has_warned = False  # a poll proves too little: a read-only server would cause a warning for each probe
+        # Only a write resets this. A read-only server allows polls, and would cause a warning for each command.
+        self._has_warned = False
 
 
 async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
+    """Overwrite an expired row of the table if there is one, and add a row otherwise."""
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
         (slot,) = expired
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})
@@ -135,5 +143,5 @@ async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> Non
 
 
 def _describe_error(error: Exception) -> str:
-    """The text of another exception could have a command's arguments."""
+    """Describe an error for the log. Only a DatabaseError's text is safe, as others can have a command's arguments."""
     return str(error) if isinstance(error, DatabaseError) else f"{class_name(error)} at {line_of(error)}"

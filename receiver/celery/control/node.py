@@ -1,4 +1,8 @@
-"""Execute a command with Celery's handlers, and with those that the application has registered."""
+"""Execute a Celery remote control command in a worker, with Celery's own handlers and those of the application.
+
+`listener.Listener` reads the commands from MySQL, passes each to `ControlNode.execute`, and writes the reply. `ok` and
+`nok` are Celery's forms for a positive and a negative reply.
+"""
 
 from __future__ import annotations
 
@@ -28,17 +32,17 @@ if TYPE_CHECKING:
 
 
 class Reply(NamedTuple):
-    """A reply as it is stored, and the ticket of its command."""
+    """The stored text of a reply, and the ticket (kombu's id) of the command that it answers."""
 
     ticket: str
     text: str
 
 
 class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
-    """One worker in Celery's mailbox, for one command at a time.
+    """One worker in kombu's mailbox (pidbox). It executes one command at a time.
 
-    `running` returns the message, the process id and the start time of each running task. `count_waiting` returns the
-    number of tasks that wait in a queue.
+    `list_running` returns the message, the process id and the start time of each running task. `count_waiting` returns
+    the number of tasks that wait in a queue.
     """
 
     def __init__(
@@ -64,7 +68,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         return self._reply
 
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
-        """Run a command that is meant for this worker. Every worker is meant by a count."""
+        """Run a command if it is addressed to this worker. The command that counts a queue is addressed to all."""
         if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
         return super().handle_message(body, message)
@@ -81,7 +85,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         return self._handle_standard_command(method, arguments)
 
     def _handle_standard_command(self, method: str, arguments: dict[str, Any]) -> object:
-        # Celery's handlers for these would look in this process, which does not have the requests of its children.
+        # Celery's handlers for these two only know the requests of this process, and not those of its children.
         if method in {"active", "dump_active"}:
             return self._describe_active_tasks(safe=bool(arguments.get("safe")))
         if method == "query_task":
@@ -108,10 +112,11 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._reply = Reply(ticket, text)
 
     def _describe_active_tasks(self, *, safe: bool) -> list[dict[str, Any]]:
+        """Return the reply to `inspect active`. With Celery's option `safe`, it only has the arguments as text."""
         return [
             self._describe_task(message, pid, started_at, safe=safe)
             for message, pid, started_at in self._list_running()
-            if message["headers"]["task"] in self._celery.tasks  # any other one is just being given back
+            if message["headers"]["task"] in self._celery.tasks  # an unknown one is about to go back to Orbit
         ]
 
     def _describe_task(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:

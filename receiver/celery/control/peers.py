@@ -1,10 +1,12 @@
-"""Ask the running workers which of them would run our tasks without our result backend.
+"""Find running workers that would run this application's tasks without our result backend.
 
-Orbit does not tell who its workers are, so they are asked by remote control. Only a running worker answers, so one that
-was killed counts for nothing. But silence proves nothing: a worker may be slow, or have no remote control.
+A worker with that backend checks this when it starts; see `worker.preflight`. Orbit does not say who its workers are,
+so they are asked by Celery's remote control. Only a running worker answers, so one that was killed is not counted. But
+silence proves nothing: a worker may be slow, or have remote control turned off.
 
-The question is Celery's `registered` with a further argument. A worker of 0.6.0 ignores that and lists its tasks, so
-one reply says both what a worker runs and which release it has. Running workers answer it, so its form may only grow.
+The query is Celery's command `registered` with a further argument. A worker of release 0.6.0 ignores that argument and
+replies with a list of its tasks, while a later one replies with a dict. So one reply says both what a worker runs and
+which release it has. Workers of other releases use this format too, so it may only be extended.
 """
 
 from __future__ import annotations
@@ -14,11 +16,11 @@ from typing import Any, Final, NamedTuple
 
 METHOD: Final = "registered"
 REPLY_TIMEOUT_S: Final = 1.0
-"""Celery's default. Each start with our backend waits so long."""
+"""Celery's default. Each start of a worker with our backend waits this long."""
 
 _MARKER_ARGUMENT: Final = "outbox_backend"
 _QUERY_ARGUMENTS: Final = {_MARKER_ARGUMENT: True, "taskinfoitems": ["_"]}
-"""No task has this attribute, so Celery adds nothing to the names."""
+"""`taskinfoitems` names the attributes that Celery appends to each task's name. No task has `_`, so it appends none."""
 
 
 class IncompatibleWorkers(NamedTuple):
@@ -29,7 +31,7 @@ class IncompatibleWorkers(NamedTuple):
 
 
 def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
-    """This blocks, and raises what Celery's `broadcast` raises."""
+    """Query all running workers. This blocks, and raises what Celery's `broadcast` raises."""
     return parse_replies(
         celery.control.broadcast(METHOD, _QUERY_ARGUMENTS, reply=True, timeout=REPLY_TIMEOUT_S),
         _application_task_names(celery),
@@ -37,12 +39,12 @@ def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
 
 
 def is_peer_query(method: str, arguments: Mapping[str, Any]) -> bool:
-    """Whether a command comes from `ask`."""
+    """Whether a command comes from `find_incompatible_workers`."""
     return method == METHOD and _MARKER_ARGUMENT in arguments
 
 
 def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
-    """Return a worker's reply."""
+    """Return a worker's reply to that query. `has_backend` says whether it uses our result backend."""
     return {"tasks": sorted(_application_task_names(celery)), "has_backend": has_backend}
 
 

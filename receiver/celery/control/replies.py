@@ -1,4 +1,4 @@
-"""A reply as the message that kombu's mailbox expects, and the stored text of a message."""
+"""Build the messages of Celery's remote control, which are stored as text in the table `receiver_control`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 def make_reply_message(mailbox: Any, ticket: str, reply_by_worker: Mapping[str, object]) -> Message:
-    """Raises kombu's EncodeError if the mailbox's serializer cannot write the reply."""
+    """Return a reply as the message that kombu's mailbox expects. `ticket` is the id of the command that it answers.
+
+    Raises kombu's EncodeError if the mailbox's serializer cannot write the reply.
+    """
     content_type, encoding, body = serialization.dumps(reply_by_worker, mailbox.serializer)
     return {
         "body": b64encode(ensure_bytes(body)).decode(),
@@ -30,7 +33,7 @@ def make_reply_message(mailbox: Any, ticket: str, reply_by_worker: Mapping[str, 
 
 
 def serialize_message(message: Message) -> str:
-    """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
+    """Return a command or a reply as it is stored, in ASCII. Raises ValueError if it is too large."""
     text: str = json.dumps(message)
     if len(text) > MAX_MESSAGE_BYTES:
         raise ValueError(

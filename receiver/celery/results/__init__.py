@@ -1,11 +1,14 @@
-"""What only serves our result backend, with which a task's outcome and next steps commit together.
+"""The parts of our result backend (`receiver.celery.backend`), with which a task's outcome commits as a whole.
 
-contents    the text in which a state is stored
-packing     makes a collected end fit into a result
-reporting   puts it into the task's report
-bulk        reads states in batches
-waiting     tells the workers which values a reader waits for
-chords      writes a chord as a join, and sends or fails its callback
-members     reports the outcome of a chord's member
-unlock      lets that job appear to the application as a task of Celery
+A task's *outcome* is its final state and all that follows from it, such as the next steps of its canvas. The worker
+collects it and attaches it to the task's result, and the transaction that stores that result writes it.
+
+contents    encodes a state as the text of its row
+packing     makes a collected outcome fit into the size limit of a result
+reporting   runs a task, and attaches its outcome to its result
+bulk        reads the states of a group's members in batches
+waiting     tells the workers which values a caller of `get` waits for
+chords      writes a chord, and later sends or fails its callback
+members     reports to a chord that one of its members has ended
+unlock      lets the task that sends a chord's callback appear as `celery.chord_unlock`
 """

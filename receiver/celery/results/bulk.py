@@ -1,6 +1,8 @@
-"""Read the states of a group's members in batches. Except in `get`, Celery asks a backend for them one by one.
+"""Let our result backend read the states of a group's members in batches, instead of with one query for each.
 
-Celery's methods still decide everything. They only say here which states they are about to ask for.
+Methods of Celery's `ResultSet`, such as `ready()`, ask the backend for each member's state in turn. `install` wraps
+them, so that the backend knows which group is being read, and can prefetch its members. Celery's methods still decide
+everything. A *content* is the text in which a state is stored; see `contents`.
 """
 
 from __future__ import annotations
@@ -23,7 +25,11 @@ _PREFETCHER: Final[ContextVar[_Prefetcher | None]] = ContextVar("receiver_celery
 
 
 def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Iterable[tuple[str, str]]:
-    """Yield the stored ids that a query of `results` finds, with their contents. A batch takes one round trip."""
+    """Run a query of `receiver.records.results.rows` for these ids, and yield each id that it finds with its content.
+
+    A batch takes one round trip.
+    """
+    # On a read-only server, this adds a row of NULLs, by which the connection notices that it is not on the primary.
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
     for start in range(0, len(ids), _BATCH_SIZE):
         values = {"ids": tuple(ids[start : start + _BATCH_SIZE]), "part": results.TASK_PART, **parameters}
@@ -32,7 +38,7 @@ def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Ite
 
 
 def read_content(result_id: str) -> str | None:
-    """Return the content of a task's row, or None if it has none."""
+    """Return the content of a task's row, or None if it has none. Within a group's method, this prefetches."""
     if (prefetcher := _PREFETCHER.get()) is not None:
         prefetcher.prefetch_from(result_id)
         if result_id in prefetcher.contents:
@@ -41,7 +47,10 @@ def read_content(result_id: str) -> str | None:
 
 
 class _Prefetcher:
-    """What one call of a group's method has read. If that `waits`, only final states stay true for long enough."""
+    """The contents that were read ahead during one call of a group's method. Each is used once.
+
+    `only_ready` is for a method that waits. Only a final state stays true for long enough then.
+    """
 
     def __init__(self, group: Any, *, only_ready: bool) -> None:
         self._group, self._only_ready = group, only_ready
@@ -49,6 +58,7 @@ class _Prefetcher:
 
     @cached_property
     def _unread_ids(self) -> dict[str, None]:
+        """The ids of the members that no batch has included yet, as an ordered set."""
         members = [member for member in self._group.results if isinstance(member, AsyncResult)]
         return dict.fromkeys(stored_id(member.id) for member in members)
 
@@ -68,7 +78,7 @@ class _Prefetcher:
 
 @cache
 def install() -> None:
-    """Wrap the methods that ask for each member's state. With another backend, nobody looks at what they note."""
+    """Wrap the methods of `ResultSet` that ask for each member's state. This has no effect on other backends."""
     for name in ("ready", "waiting", "successful", "failed", "completed_count", "join"):
         setattr(ResultSet, name, _with_prefetching(getattr(ResultSet, name), only_ready=name == "join"))
 

@@ -1,8 +1,13 @@
-"""A chord as a join, and the task that is blocked until its members have ended.
+"""Celery's chords with our result backend: write a chord when it is sent, and send its callback once it is complete.
 
-That task reads their values and sends the callback, or fails it, with Celery's own code. It is no part of the
-transaction that counts the last member, because errbacks and signals are the application's code, and the values can be
-large. Its key follows from the chord, and not from that member. Waiting tasks have its form, so that may only grow.
+A chord is stored as two things. Its *join* is a row that counts the members (the tasks of the header) as they end. Its
+*chord task* is an internal task that stays blocked in the outbox until the join is complete. `begin_chord` writes both.
+A worker then runs the chord task with `finish_chord`, which reads the members' values and sends the callback, or fails
+it, with Celery's own code.
+
+That work is not part of the transaction that counts the last member, because errbacks and signals are the application's
+code, and the values can be large. The chord task's idempotency key is derived from the chord, and not from that member.
+Waiting tasks have the format of its message, so that may only be extended.
 """
 
 from __future__ import annotations
@@ -38,20 +43,21 @@ if TYPE_CHECKING:
     from receiver.celery.sending.collecting import OutcomeCollector
 
 JOINED: Final = "JOINED"
-"""The `state` in the `end` of a chord's task."""
+"""The `state` in the field `end` of a message, by which a worker recognises a chord task."""
 CALLBACK_NOT_SENT: Final = "CALLBACK_NOT_SENT"
-"""The code of a chord's task that cannot send the callback, although all members have succeeded."""
+"""The error code of a chord task that cannot send the callback, although all members have succeeded."""
 
 _PAGE_SIZE: Final = 1000
 
 _celery_log: Final = get_logger("celery.backends.base")
-"""Where the backends of Celery itself report the failure of a chord. It has no events of ours."""
+"""The logger with which Celery's own backends report the failure of a chord. It has no events of ours."""
 
 
 def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
-    """Write a chord's join and its blocked task, with the transaction that the callback would have.
+    """Write a chord's join and its blocked chord task, in the transaction that the callback would be sent in.
 
-    Return the function that writes its size in the same way. Raises what `writing.write` raises.
+    Celery only knows the number of members later, so this returns a function that writes that number in the same way.
+    Raises what `writing.write` raises.
     """
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
@@ -104,7 +110,7 @@ def _shape_of(members: Sequence[Any]) -> list[Any] | None:
 
 
 def add_member(celery: Any, group_id: str, task_id: str) -> None:
-    """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
+    """Add a member to a chord before it is sent, in the same transaction. Raises what `writing.write` raises."""
     chord = stored_id(group_id)
     runs = own_connection.fetch(chords.SELECT_RUN, {"join_id": chord_join_id(chord)})
     insert = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
@@ -112,7 +118,11 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 
 
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
-    """Run a chord's task, which has this key. Under another key than its own, the chord has failed or was cancelled."""
+    """Run a chord task. `key` is the idempotency key of the running task.
+
+    If that is the key in the message, all members have succeeded. If the chord has failed or was cancelled, a copy of
+    the message runs under another key, as a notice.
+    """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
@@ -128,6 +138,7 @@ def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key
 def _send_or_fail_callback(
     backend: Any, chord_fields: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str
 ) -> None:
+    """Send the callback of a complete chord, fail that of a failed one, or revoke that of a cancelled one."""
     members = _read_members(chord_fields["chord"])
     later_steps = [callback, *(callback.options.get("chain") or ())]
     try:
@@ -144,19 +155,19 @@ def _send_or_fail_callback(
             raise _make_chord_error(backend, chord_fields["chord"], failed)
         elif own_connection.fetch(
             IS_DISCARDED, {"key": chord_fields["key"]}
-        ):  # otherwise, a repair was quicker than this notice
+        ):  # otherwise, the chord was repaired meanwhile
             _mark_steps_revoked(backend, later_steps)
     except ChordError as error:
         _celery_log.exception("Chord %r raised: %r", chord_fields["chord"], error)
         collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         fail_unreached_steps(backend.app, later_steps)
-        if key == chord_fields["key"]:  # no member has failed, so nothing else would tell a person
+        if key == chord_fields["key"]:  # no member has failed, so nothing else would tell an operator
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.failure_details(error)) from error
 
 
 def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
-    """Tell whoever waits for a cancelled callback, or for the steps after it: a caller of `get`, or an outer chord."""
+    """Mark a cancelled callback and the steps after it as revoked, for a caller of `get` or an outer chord."""
     for step in later_steps:
         # Only the last tasks report to a chord. The chords of the earlier ones have never been sent.
         requests = {request.id: request for request in (*requests_for_all_tasks(step), *requests_for_last_tasks(step))}
@@ -178,7 +189,10 @@ def _read_members(chord: str) -> list[tuple[str, str]]:
 
 
 def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:
-    """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
+    """Send the callback with the members' values, which are nested like `shape` if there is one.
+
+    Raises ChordError, and OperationalError if the task must stop while MySQL is unavailable.
+    """
     try:
         metas = _read_successes(backend, chord, members if shape is None else list(_flatten(shape)))
         arguments = _fill_in_values(members if shape is None else shape, metas)
@@ -198,9 +212,10 @@ def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], 
 def _read_outcomes(
     backend: Any, chord: str, ids: list[str], *, succeeded: bool
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the stored successes of these members, or their failures.
+    """Yield the id and Celery's meta dict of each of these members that has succeeded, or else of each that has not.
 
-    A worker of 0.7.0 neither writes the chord's own copy nor corrects it after a retry. The id's state counts then.
+    The chord's own copy of a member's outcome is read first. A worker of 0.7.0 neither writes that copy nor corrects it
+    after a retry, so the ordinary state of the member's id is the fallback.
     """
     missing = set(ids)
     for part in (results.chord_copy_part(chord), results.TASK_PART):
@@ -212,7 +227,10 @@ def _read_outcomes(
 
 
 def _read_successes(backend: Any, chord: str, ids: list[str]) -> dict[str, Mapping[str, Any]]:
-    """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
+    """Return what the callback needs of each member, by its id.
+
+    Raises BackendError if a value is missing, or as soon as the values are too large for the callback's message.
+    """
     metas: dict[str, Mapping[str, Any]] = {}
     size = 0
     for member, meta in _read_outcomes(backend, chord, ids, succeeded=True):
@@ -233,6 +251,7 @@ def _flatten(shape: list[Any]) -> Iterator[str]:
 
 
 def _fill_in_values(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
+    """Return nested lists of ids with each id replaced by that member's value."""
     return [_fill_in_values(item, metas) if isinstance(item, list) else metas[item]["result"] for item in shape]
 
 

@@ -1,4 +1,7 @@
-"""Turn what a serializer has made into the text of a row, and back. Stored rows have these forms. No I/O."""
+"""Encode a serialized Celery result as ASCII text for the column `content` of `receiver_results`, and back. No I/O.
+
+A content is plain JSON, or has a prefix which says that it is base64 or a ciphertext. Stored rows have these formats.
+"""
 
 from base64 import b64decode, b64encode
 from typing import Final
@@ -10,7 +13,7 @@ _ENCRYPTED_PREFIX: Final = "encrypted "
 
 
 def encode_content(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
-    """Return what a serializer has made as the text of a row. JSON stays readable. Raises what `encrypt` raises."""
+    """Return a serializer's output as the text of a row. ASCII JSON stays readable. Raises what `encrypt` raises."""
     if is_encrypted:
         return _ENCRYPTED_PREFIX + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
     if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
@@ -19,7 +22,7 @@ def encode_content(serialized: str | bytes, *, is_encrypted: bool = False) -> st
 
 
 def decode_content(content: str) -> str | bytes:
-    """Undo `content_of`. Raises what `decrypt` raises."""
+    """Undo `encode_content`. Raises what `decrypt` raises."""
     if has_ciphertext(content):
         return decrypt(content.removeprefix(_ENCRYPTED_PREFIX))
     return b64decode(content.removeprefix(_BASE64_PREFIX)) if content.startswith(_BASE64_PREFIX) else content

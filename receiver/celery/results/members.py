@@ -1,7 +1,10 @@
-"""Report the outcome of a chord's member to its join.
+"""Tell a Celery chord that one of its members (a task of its header) has succeeded or failed.
 
-Usually the member's own run does that, and the report commits with its result. But a member can also be a step that
-will never be reached, and any process can complete one with `mark_as_done`.
+With our result backend, a row in MySQL (the chord's *join*) counts these reports. A report is added to an
+`OutcomeCollector`, which gathers all that follows from a task's outcome, and is counted when that outcome commits.
+
+Usually the member's own run makes the report. But a member can also be a step that will never be reached, and any
+process can complete one with `mark_as_done`. Such a report is called *secondhand*.
 """
 
 from __future__ import annotations
@@ -25,10 +28,11 @@ _CHORD_OPTIONS: Final = ("chord", "group_id", "group_index")
 
 @contextmanager
 def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
-    """Yield the collector for a member's report. Raises kombu's OperationalError.
+    """Yield the collector to which the report of this member is added. Raises kombu's OperationalError.
 
-    A report that is not part of the running task's outcome commits at once, like the member's state. It travels in a
-    task of its own, because only the transaction that stores a result counts members.
+    That is the running task's collector if the report is part of its outcome. Any other report is sent at once, as the
+    member's state is written at once. It is sent in an internal task of its own, because only the transaction that
+    stores a result counts members.
     """
     current = collecting.current_collector()
     if current is not None and (current.has_ended or current.secondhand or current.celery_id == request.id):
@@ -69,7 +73,10 @@ def fail_unreached_steps(celery: Any, signatures: Iterable[Mapping[str, Any]] | 
 def requests_for_last_tasks(
     signature: Mapping[str, Any], outer_options: Mapping[str, Any] | None = None
 ) -> Iterator[Any]:
-    """Yield a request for each task with which a frozen signature ends. `outer` has options of the canvas around it."""
+    """Yield a Celery request for each task with which a frozen signature ends.
+
+    `outer_options` are those of the canvas around it, which can make it a member of a chord.
+    """
     own_options = signature.get("options") or {}
     options = {
         **(outer_options or {}),
@@ -91,7 +98,7 @@ def requests_for_last_tasks(
 
 
 def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
-    """Yield a request for each task in one or more frozen signatures, but not for links. No request names a chord."""
+    """Yield a Celery request for each task in one or more frozen signatures, except links. None names a chord."""
     if not isinstance(canvas, Mapping):
         for signature in canvas or ():
             yield from requests_for_all_tasks(signature)

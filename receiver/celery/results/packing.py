@@ -1,8 +1,16 @@
-"""Make a collected end fit into a task's result. No I/O.
+"""Make a Celery task's outcome fit into the size limit of the result that a worker reports to Orbit. No I/O.
 
-Most ends fit as they are. Of any other, large contents and messages are written beforehand, and mean nothing until the
-end that refers to them commits. If that is not enough, as for a chord of thousands, parts of the end travel as tasks
-whose own results they become. So the transaction that stores a result never has more to write than a result can hold.
+With our result backend, the *outcome* is all that follows from a task: its states, its reports to chords, and the
+messages of its next steps. It is attached to the task's result, and the transaction that stores the result writes it.
+
+Most outcomes fit as they are. Otherwise, there are two remedies:
+
+- Large states and messages are written to MySQL beforehand, and the outcome only refers to them. They mean nothing
+  until it commits.
+- If that is not enough, as for a chord of thousands of tasks, the outcome is split into parts. Each part is sent as an
+  internal *carrier* task, which does nothing but return that part as its own outcome.
+
+So the transaction that stores a result never has more to write than a result can hold.
 """
 
 from __future__ import annotations
@@ -27,26 +35,27 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
-"""The `state` in the `end` of a task that carries a part of another one's end."""
+"""The `state` in the field `end` of a message, by which a worker recognises a carrier task."""
 
 AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
-"""The bytes for an end and a value. The rest of a result is for its mark, and for the details of a failure."""
+"""The bytes for an outcome and the task's value. The rest of a result is for its marker and the details of a
+failure."""
 _MAX_INLINE_PAYLOAD_BYTES: Final = AVAILABLE_BYTES // 4
-"""If the end does not fit, a larger message is written beforehand. Escaping can double it within a part."""
+"""If the outcome does not fit, a larger message is written beforehand. Escaping can double its size within a part."""
 _MAX_INLINE_CONTENT_BYTES: Final = 4 * KIB
 _CARRIER_BYTES: Final = 4 * KIB
-"""More than the row of a task that carries a part needs."""
+"""An upper bound for the size of a carrier task's outbox row."""
 
 
 class PackedOutcome(NamedTuple):
-    """An end, and the statements that must be committed before it. Each list of them is one transaction."""
+    """An outcome (`end`), and the statements that must commit `before` it. Each inner list is one transaction."""
 
     end: TaskOutcome
     before: list[list[CompanionWrite]]
 
 
 def encoded_size(part: object) -> int:
-    """Return the bytes that an end, or a part of it, needs in a result."""
+    """Return the bytes that an outcome, or a part of it, needs in a result."""
     return len(msgspec.json.encode(part))
 
 
@@ -94,14 +103,14 @@ def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int
 
 
 def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
-    """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
+    """Return the outcome whatever its size. This is for an `exactly_once` task, whose own transaction writes it."""
     return _build_outcome(collector)
 
 
 def _build_outcome(
     collector: OutcomeCollector, *, max_content_bytes: int = results.PIECE_BYTES, max_payload_bytes: float = math.inf
 ) -> PackedOutcome:
-    """Contents and payloads beyond these sizes are written beforehand."""
+    """Build the outcome from a collector. Contents and payloads beyond these sizes are written beforehand."""
     outcome = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
     prior_writes: list[list[CompanionWrite]] = []
     for state in collector.states.values():
@@ -122,7 +131,7 @@ def _build_outcome(
 
 
 def _chain_carriers(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> list[OutboxRows]:
-    """Return the rows of tasks that carry these parts, each of which sends the next."""
+    """Return the outbox rows of carrier tasks for these parts, each of which sends the next."""
     carriers: list[OutboxRows] = []
     for part in reversed(parts):
         part.steps += [step_from_row(row) for row, _ in carriers[:1]]
@@ -131,6 +140,7 @@ def _chain_carriers(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> lis
 
 
 def _split_into_parts(items: list[Any], outcome: TaskOutcome) -> Iterator[TaskOutcome]:
+    """Distribute items of an outcome, in their order, over parts that each fit into a result."""
     part, size = TaskOutcome(at=outcome.at), 0
     for item in items:
         if size and size + encoded_size(item) > AVAILABLE_BYTES:
@@ -148,7 +158,7 @@ def _split_into_parts(items: list[Any], outcome: TaskOutcome) -> Iterator[TaskOu
 
 
 def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submission:
-    """Return the task whose result has this end. `headers` are those of the task that has ended."""
+    """Return the carrier task for a part of an outcome. `headers` are those of the task that has ended."""
     message_fields = {"headers": {name: headers[name] for name in ("task", "id")}}
     return build_any_worker_announcement(
         message_fields, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id()
@@ -156,5 +166,5 @@ def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submissi
 
 
 def unpack_carried_part(end: Mapping[str, Any]) -> TaskOutcome:
-    """Undo `carrier`."""
+    """Return the part of an outcome that `make_carrier_task` has put into the field `end` of a message."""
     return msgspec.convert(end["part"], TaskOutcome)

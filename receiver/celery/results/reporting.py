@@ -1,4 +1,11 @@
-"""Run a task with our result backend, and put its collected end into its report to Orbit."""
+"""Run a Celery task with our result backend, and attach its outcome to the result that the worker reports to Orbit.
+
+The *outcome* is all that follows from the task: its state, its report to a chord, and the messages of its next steps.
+While the task runs, these are only collected. They take effect together, in the transaction that stores the result.
+
+An attempt has an *uncertain effect* (`context.effect_uncertain`) if an earlier one may have done the work, as after a
+crash. Unless it succeeds or is retried, Orbit then puts the task into NEEDS_REVIEW, where an operator decides.
+"""
 
 from __future__ import annotations
 
@@ -33,18 +40,19 @@ def run_and_attach_outcome(
     *,
     keeps_value: bool = False,
 ) -> object:
-    """Call `work`, and return its value or raise its failure, with the end if anything follows from it.
+    """Call `work`, and return its value or raise its failure, with the collected outcome attached if there is one.
 
-    After any other exception the task needs a review, and nothing of its end happens. A value that leaves no room for
-    the end is left out, unless a result function needs it, which `keeps_value` says.
+    After an exception other than WorkerFailure or WorkerCancelled, the task needs a review, and nothing of its outcome
+    takes effect. A value that leaves no room for the outcome is left out, unless `keeps_value` says that an
+    `on_success` function needs it.
     """
     try:
         with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
-            # After an attempt with an unknown effect, Orbit gives all but a success to a person. But the task allows
-            # further attempts, and its retry is one.
+            # Orbit would ask an operator about anything but a success. But the task allows further attempts, and its
+            # retry is one. So this is reported as a success that is marked as continued.
             return build_result(
                 _pack_and_write(collector, headers, packing.AVAILABLE_BYTES),
                 context.task_id,
@@ -55,7 +63,7 @@ def run_and_attach_outcome(
         raise
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
-    try:  # inside a list, because it will be one level deeper
+    try:  # checked inside a list, because the value will be nested one level deeper in the result
         value_json = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
     except (TooLarge, Unfit):
         if keeps_value:
@@ -73,6 +81,7 @@ def run_and_attach_outcome(
 def _attach_to_failure(
     stop: WorkerFailure | WorkerCancelled, collector: OutcomeCollector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
+    """Put the outcome into the details of a failure, or send it in a task of its own if those would get lost."""
     outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():
         stop.details = encrypt_failure_details(stop.details)
@@ -86,7 +95,7 @@ def _attach_to_failure(
 
 
 def _pack_and_write(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> TaskOutcome:
-    """Return the end, once all that it refers to is committed."""
+    """Fit the outcome into `max_bytes`, commit the large parts that it only refers to, and return it."""
     outcome, prior_writes = packing.pack(collector, headers, max_bytes)
     for writes in prior_writes:
         writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)

@@ -1,7 +1,11 @@
-"""Let a chord's task appear to the application as `celery.chord_unlock`, which does its job with other backends.
+"""Make the internal task that sends a chord's callback appear to the application as `celery.chord_unlock`.
+
+That built-in task does the same job with result backends that poll their chords. `chords` has our task, and calls these
+functions.
 
 Applications and plugins pass a tenant or a correlation id from task to task: they add a header when one is published,
-and read it when one begins. A callback and its errbacks only get that if the task that sends them is a part of this.
+and read it when one begins. A callback and its errbacks only get that header if the task that sends them also goes
+through Celery's signals and hooks, both when it is published and when it runs.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ from receiver.celery.tracer.task_proxy import TaskProxy
 
 
 class _RecordingProducer(Producer):  # type: ignore[misc]  # - kombu ships no types
-    """Keeps the request that a message would lead to, and sends nothing."""
+    """A kombu producer that sends nothing, and only keeps the request that the message would lead to."""
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection, auto_declare=False)
@@ -28,7 +32,7 @@ class _RecordingProducer(Producer):  # type: ignore[misc]  # - kombu ships no ty
 
 
 def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
-    """Return the request for `trace`, with all that the sender's hooks and signals add to a task."""
+    """Pretend to publish `celery.chord_unlock`, and return its request with all that hooks and signals have added."""
     with celery.connection_for_write() as connection:
         recorder = _RecordingProducer(connection)
         celery.tasks[CHORD_UNLOCK].apply_async(
@@ -41,7 +45,7 @@ def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
 def run_as_unlock_task(
     celery: Any, request: Mapping[str, Any], args: tuple[str, Any], work: Callable[[], None]
 ) -> None:
-    """Call `work` between the signals and hooks of that task. Raises what they raise."""
+    """Call `work` with Celery's tracer, between the signals and hooks of that task. Raises what they raise."""
     from celery.app.trace import build_tracer  # a sender needs no tracer
 
     task = celery.tasks[CHORD_UNLOCK]
@@ -57,7 +61,7 @@ def run_as_unlock_task(
 
 @contextmanager
 def using_parent(celery: Any, task_id: str | None, root_id: str | None) -> Iterator[None]:
-    """Inside of `trace`, make another task the parent of all that the block sends, whatever kind of canvas it is."""
+    """Within `run_as_unlock_task`, make another task the parent of all that the block sends, whatever canvas it is."""
     task = celery.tasks[CHORD_UNLOCK]
     task.push_request(**vars(task.request) | {"id": task_id, "root_id": root_id})
     try:

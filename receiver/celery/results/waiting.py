@@ -1,6 +1,8 @@
-"""Tell the workers which values a reader waits for, so that these do not wait for their batch.
+"""Tell the workers which task results a caller of `AsyncResult.get()` is waiting for.
 
-A worker reads this together with a task's revocations, so it costs other tasks neither a statement nor a COMMIT.
+Workers store results in batches if nobody needs them at once. So when `get` finds that a value is missing, our result
+backend writes a hint row, and the worker then does not delay that result. A worker reads the hints in the same query as
+a task's revocations, so they cost other tasks neither a statement nor a COMMIT.
 """
 
 from __future__ import annotations
@@ -18,13 +20,14 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 _MAX_IDS: Final = 200
-"""The limit of one INSERT. A larger group only names its last members, because those decide when the wait ends."""
+"""The most ids in one INSERT. For a larger group, hints are only written once this few members are missing, because
+those decide when the wait ends."""
 _PAUSE_AFTER_FAILURE_S: Final = 60.0
-"""A failure closes its connection, so a reader that may not write must not try in each call."""
+"""A failed write closes its connection, so a reader that is not allowed to write must not try in each call."""
 
 
 class WaitHint:
-    """One call of `get`, which writes at most once."""
+    """The hint of one call of `get`, which is written at most once."""
 
     _paused_until: ClassVar[float] = 0.0
 
@@ -32,13 +35,13 @@ class WaitHint:
         self._is_written = False
 
     def write_once(self, result_ids: Collection[str]) -> None:
-        """Say that these stored ids are still missing. If that fails, their values come with the next batch."""
+        """Write that these stored ids are still missing. If that fails, their values come with the next batch."""
         if self._is_written or len(result_ids) > _MAX_IDS or time.monotonic() < WaitHint._paused_until:
             return
         self._is_written = True
         pool = own_connection.get_pool()
         try:
-            # Like `alone.commit`, but a hint is not worth waiting for the end of an outage.
+            # Like `own_connection.commit`, but in an empty context, because a hint is not worth waiting out an outage.
             Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, pool.error):
             WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

@@ -1,10 +1,13 @@
-"""What happens in a worker's slot.
+"""Run Celery's messages, in the thread or child process that a worker has for each running task (its slot).
 
-handlers       the steps of a run, from its payload to its result
+An *announcement* is an internal task. It runs Celery's hooks, signals and next steps for an outcome that Celery's
+tracer has not seen, as after a crash or an operator's decision.
+
+handlers       the functions that the worker calls, from a task's payload to its result
 execution      calls the task with its time limits
-announcing     sends and reports the task that tells Celery of an end which its tracer has not seen
-announcement   runs Celery's code for such an end
+announcing     sends an announcement, and runs the internal tasks of our result backend
+announcement   runs Celery's code for an announcement
 eager_hook     wraps Celery's `apply`, whenever Celery is imported
-eager          an eager call, which needs no slot
-bodies         reads a large message again, where its task runs
+eager          prepares an eager call, which needs no worker
+bodies         reads a large message from MySQL, where its task runs
 """

@@ -1,4 +1,12 @@
-"""Run the hooks, signals and next steps for an end that Celery's tracer has not seen."""
+"""Run Celery's hooks, signals and next steps for a task outcome that Celery's tracer has not seen.
+
+That happens if a worker died, a task was revoked or timed out, an operator decided its result, or an `exactly_once`
+task ran in the receiver's transaction. An internal task, the *announcement*, is then sent with the original message and
+the outcome; see `announcing`. This module runs it.
+
+An `outcome` here is the field `end` of that message: a dict with Orbit's `state` and error `code`, and possibly the
+task's value, its exception, or the `signal` that has terminated it.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +37,11 @@ if TYPE_CHECKING:
     from receiver.celery.sending.collecting import OutcomeCollector
 
 _NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
-"""Stands for Celery's pool when the task's process is already gone."""
+"""Replaces Celery's pool in `Request.terminate`, because the task's process is already gone."""
 
 
 class AnnouncementRun(TracedRun):
-    """A run that does not call its task."""
+    """Passes a known outcome through Celery's request and tracer, without calling the task's function."""
 
     def announce(self, outcome: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
@@ -41,7 +49,11 @@ class AnnouncementRun(TracedRun):
             self._announce(outcome, final_states={states.SUCCESS, states.FAILURE})
 
     def announce_with_backend(self, outcome: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
-        """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
+        """Like `announce`, but with our result backend, for which `collector` gathers the state and the next steps.
+
+        `key` is the idempotency key of the task that has ended. If its `exactly_once` transaction has already committed
+        the state and the next steps, only the hooks and signals are left to do.
+        """
         if outcome.get(COMMITTED):
             self._request_dict.update(callbacks=None, chain=None, chord=None)
         steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
@@ -51,13 +63,13 @@ class AnnouncementRun(TracedRun):
             collector.states.pop(stored_id(self._request.id), None)
 
     def _announce(self, outcome: Mapping[str, Any], *, final_states: Collection[str]) -> None:
-        """A failure is not announced if the task has one of the `known` states."""
+        """Call the code of Celery that fits the outcome. A failure is skipped if one of `final_states` is stored."""
         task, request = self._task, self._request
         if outcome["state"] == "SUCCEEDED":
             self._announce_success(values.decode_return_value(outcome, task.app.conf))
         elif self._stores_result and self._stored_state() in final_states:
-            # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
-            # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
+            # Only the worker's report was lost, or an operator's retry was quicker. But the state can also be that of
+            # an earlier task with this id, so a chord is told all the same. It ignores this if it has the success.
             if collecting.current_collector() is not None and self._request_dict.get("chord"):
                 task.backend.on_chord_part_return(
                     Context(self._request_dict), states.FAILURE, _worker_lost_error(outcome)

@@ -1,4 +1,13 @@
-"""Tell Celery of the ends that its tracer has not seen: send the announcement with the result, and run it."""
+"""Send announcements, and run the internal tasks of our Celery result backend.
+
+An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
+tracer has not seen, as after a crash or an operator's decision. Its message is that of the original task, with the
+outcome in the field `end`. The receiver sends it when it stores such a result, and a worker runs it with
+`announcement.AnnouncementRun`.
+
+Two other internal tasks also use the field `end`, and any worker can run them: the task that sends a chord's callback
+(see `results.chords`), and one that carries a part of a large outcome (see `results.packing`).
+"""
 
 from __future__ import annotations
 
@@ -35,11 +44,14 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import Transaction
 
 CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
-"""The code of a chord's task whose join lacks members."""
+"""The error code of a chord's task that runs although the database does not have all members as ended."""
 
 
 async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
-    """Send the announcement of a result, in the transaction that stores it. `has_backend` is about ours."""
+    """Send the announcement of a result, in the transaction that stores it.
+
+    `has_backend` says whether the task uses our result backend.
+    """
     outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
         outcome |= values.from_json_text(event.result or "null")
@@ -64,6 +76,7 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
 
 
 async def _read_original_message(tx: Transaction, event: Event) -> Message | None:
+    """Return the Celery message of an event's task from the outbox, or None if that no longer has it."""
     for (request,) in await tx.fetch(REQUEST_OF_KEY, {"key": event.key}):
         submission = decode_request(request, event.queue_id)
         if submission.payload_version == PAYLOAD_VERSION:
@@ -73,13 +86,14 @@ async def _read_original_message(tx: Transaction, event: Event) -> Message | Non
 
 
 def run_with_backend(task: Any, message: Message, context: TaskContext) -> object:
-    """Run an announcement, and return the result with its end. Raises WorkerFailure."""
+    """Run an announcement with our result backend, and return the result for Orbit. Raises WorkerFailure."""
     outcome = message["end"]
     ended_at = datetime.fromisoformat(outcome["at"]) if "at" in outcome else None
     collector = OutcomeCollector(context.task_id, message["headers"]["id"], secondhand=True, at=ended_at)
 
     def announce() -> None:
-        # With the key of the task itself, a step is the same one whether a decision or a retry leads to it.
+        # The next steps get their idempotency keys from that of the original task. So each is sent once, whether an
+        # operator's decision or a retry leads to it.
         key = outcome.get("key") or context.key or context.task_id
         AnnouncementRun(task, message).announce_with_backend(outcome, key, collector)
 
@@ -87,7 +101,7 @@ def run_with_backend(task: Any, message: Message, context: TaskContext) -> objec
 
 
 def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> object:
-    """Run the task of a chord, or one that carries a part of an end. Raises WorkerFailure."""
+    """Run the task of a chord, or one that carries a part of an outcome. Raises WorkerFailure."""
     end: Mapping[str, Any] = message["end"]
     if end["state"] == packing.CARRIED and "part" in end:
         return build_result(packing.unpack_carried_part(end), context.task_id)
@@ -103,10 +117,11 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
 
 
 def _is_callback_due(chord: str, key: str) -> bool:
-    """Return False for a chord that has sent its callback, or was given up. Raises WorkerFailure if it lacks members.
+    """Whether a chord's task must send the callback: False if that is done, or the chord was given up.
 
-    A chord's task is only sent once the join has all members. But a separate Orbit still has it after a restore of the
-    application's database, which may know only some of them until a replay has brought the others back.
+    Raises WorkerFailure if the chord's join, which is the row that counts its members, is incomplete. A chord's task is
+    only sent once the join is complete. But a separate Orbit still has that task after a restore of the application's
+    database, which may know only some members until a replay of the results has brought the others back.
     """
     rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
     state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)

@@ -1,4 +1,8 @@
-"""Read the message that a reference stands for, in the thread or the process that runs its task."""
+"""Load a large Celery message from MySQL, in the thread or the process that runs its task.
+
+A message that is too large for a task of Orbit is stored in the table `receiver_bodies`. The task's payload is then
+only a *reference* to it; see `messages.large`. The functions here wrap a handler, so that it gets the whole message.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +27,14 @@ _log: Final = get_logger(__name__)
 
 
 def wrap_task_handler(run: Handler) -> Handler:
-    """Return a handler for references, which calls `run` with the whole payload."""
+    """Return a handler that takes a reference, and calls `run` with the whole message."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))
         text = _read_message(reference[REFERENCE_FIELD], context)
         if text is None:
-            # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
+            # Celery learns of this failure from an internal task, the announcement. The receiver usually builds that
+            # from the task's row in the outbox, but a restore that has lost the message has lost that row too.
             with outages.wait_during_task(context):
                 writing.write(build_announcement(reference, state="FAILED", code=large.MESSAGE_MISSING))
             raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
@@ -39,7 +44,10 @@ def wrap_task_handler(run: Handler) -> Handler:
 
 
 def wrap_announcement_handler(announce: Handler) -> Handler:
-    """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
+    """Like `wrap_task_handler`, for an announcement: the internal task that tells Celery how a task has ended.
+
+    If the message is missing, this goes on with a placeholder. Otherwise, the task would stay PENDING.
+    """
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))

@@ -1,4 +1,8 @@
-"""Let an eager call await an async task, keep an encrypted one's secrets, and give `tx` to a body that takes it."""
+"""Make Celery's eager calls (`apply()`, `task_always_eager`) behave as tasks do in our worker.
+
+An eager call then awaits an `async def` task, keeps the secrets of an encrypted task, and passes a transaction to an
+`exactly_once` task that has the parameter `tx`. `eager_hook` wraps `apply`, so that it enters `eager_call`.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,10 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
 
 
 def _warn_before_commit(name: str) -> None:
-    """The task cannot be put off until the commit, because `.delay()` returns its outcome."""
+    """Warn if a task runs eagerly while its sender has an open transaction, in which a worker would not run it.
+
+    The task cannot be put off until the commit, because `.delay()` returns its outcome.
+    """
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():
             _standard_log.warning(_BEFORE_COMMIT_WARNING, name, "once")
@@ -81,6 +88,8 @@ def _prepare_all_tasks(celery: Any) -> None:
 
 
 def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object]:
+    """Wrap the function of the task `name`, so that an eager call without `tx` gets a new transaction."""
+
     @wraps(function)
     def call(*args: object, **kwargs: object) -> object:
         is_applied = (

@@ -1,7 +1,10 @@
-"""Pass Celery's eager calls to `eager`, whether Celery is imported before this package or after it.
+"""Patch Celery's `apply` to go through `eager.eager_call`, whether Celery is imported before this package or after it.
 
-Celery's tracer takes the task's function before it sends any signal, and `apply` loads neither the transport nor the
-backend before that. So `apply` is wrapped. Every process imports this module, which must not import Celery itself.
+`eager` makes eager calls await async tasks, among other things. A signal would come too late for that: Celery's tracer
+takes the task's function before it sends any, and `apply` loads neither our transport nor our backend before that.
+
+Every process imports this module, so it must not import Celery itself. If Celery is not loaded yet, an import hook
+applies the patch later.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ def _wrap_apply(original: Callable[..., object]) -> Callable[..., object]:
 
 
 class _Finder:
-    """Lets Python's other finders find the module of `Task`, and learns when it has been loaded.
+    """An import hook that lets Python's other finders find the module of `Task`, and gives it a `_Loader`.
 
     It stays in `sys.meta_path`, because a removal could make an import in another thread skip a finder.
     """
@@ -70,7 +73,7 @@ class _Finder:
 
 
 class _Loader:
-    """Stands in for a module's own loader until the module is executed."""
+    """Executes the module of `Task` with its original loader, and then applies the patch."""
 
     def __init__(self, spec: ModuleSpec) -> None:
         self._spec = spec

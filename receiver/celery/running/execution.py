@@ -1,4 +1,17 @@
-"""Call a task with its time limits, and say what its end means to Orbit."""
+"""Run an ordinary Celery task with Celery's tracer and its time limits, and translate the outcome for Orbit.
+
+Orbit is the task server that has given the task to this worker. The outcome reaches it in one of these ways:
+
+- A return value is a success.
+- WorkerFailure is a failure.
+- Withdrawn ends the task without either, because it was ignored, or because a new task goes on with its work, as after
+  `retry()` or a requeue.
+- After any other exception, it is unknown whether the work was done.
+
+A task's *successors* are its retry or its replacement. Its *lineage* is what the idempotency keys of its next steps are
+derived from; see `messages.steps`. There is only a *collector* with our result backend, where it gathers the task's
+state and next steps so that they commit together.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +44,12 @@ _REQUEUES_WITHOUT_PAUSE: Final = 10
 
 
 class TaskExecution(TracedRun):
-    """A run of an ordinary task."""
+    """One execution of a message, in a worker's thread or child process."""
 
     def require_concurrency_key(self, context: TaskContext) -> None:
-        """Send the message again if it lacks its key, as from a sender that only knows the task's name.
+        """Send the message again if it lacks its concurrency key, as from a sender that only knows the task's name.
 
-        Raises Withdrawn then, and WorkerFailure if the task cannot have its key.
+        Raises Withdrawn then, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
@@ -51,7 +64,7 @@ class TaskExecution(TracedRun):
             raise self._translate_failure(states.FAILURE, error) from error
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
-        # Without details, its history would say that it has paused for a deploy.
+        # Without details, the task's history would show this requeue as a pause for a deploy.
         raise Withdrawn(
             REQUEUED, failures.failure_details(Reject("it was sent without its concurrency key", requeue=True))
         )
@@ -77,9 +90,9 @@ class TaskExecution(TracedRun):
                 time_limits(soft_limit_s, self._hard_limit_s, SoftTimeLimitExceeded),
             ):
                 value, info, runtime, value_repr = trace.trace_task(task, request.id, args, kwargs, self._request_dict)
-        except GaveWay:
+        except GaveWay:  # the worker is shutting down, and the task has stopped so that another worker can resume it
             if (collector := collecting.current_collector()) is not None:
-                # A task that has caught the stop may have retried or replaced itself, but it goes on from here.
+                # A task that has caught GaveWay may have retried or replaced itself. Only the requeue may continue it.
                 collector.sent, collector.members = [], []
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
@@ -101,24 +114,26 @@ class TaskExecution(TracedRun):
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
-        # A hook that raises after a failure has changed nothing about the task's work, unless it has sent a retry.
+        # `value` is Celery's ExceptionInfo now, and `internal` says that the exception was raised outside of the task's
+        # function. A hook that raises after a failure has changed nothing about the work, unless it has sent a retry.
         own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
         if own_error is not None and value.internal and (not self._stores_result or self._has_outcome()):
             raise self._translate_failure(states.FAILURE, own_error)
         if info.state == states.FAILURE and value.internal and collecting.collector_if_task_ended() is None:
-            if successors:  # they go on with the work, so a person's retry would double it
+            if successors:  # they go on with the work, so an operator's retry would double it
                 raise Withdrawn(RETRIED, failures.failure_details(info.retval))
-            raise info.retval  # outside of the body, as in the result backend, so the work may be done
+            raise info.retval  # it comes from elsewhere, such as the result backend, so the work may be done
         with tracking_steps():
             failure = self._translate_failure(info.state, info.retval)
         raise failure
 
     def _assign_link_ids(self, lineage: steps.Lineage) -> None:
+        """With our result backend, give the callbacks and errbacks ids that are the same in each attempt."""
         if collecting.current_collector() is not None:
             steps.freeze_nested_links(self._task.app, self._request_dict, lineage.link_id_seed)
 
     def _translate_failure(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
-        """Return what a task's exception means to Orbit. `state` is that of the tracer."""
+        """Return the exception that reports a task's exception to Orbit. `state` is the tracer's state for it."""
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
         if state == states.RETRY:
@@ -132,14 +147,17 @@ class TaskExecution(TracedRun):
         return failure
 
     def _has_outcome(self) -> bool:
-        """A failure that the task has only stored with `update_state` is none: its chord has not heard of it."""
+        """Whether the result backend has a final state for the task.
+
+        A failure that the task has only stored with `update_state` does not count, because its chord was not told.
+        """
         state, collector = self._stored_state(), collecting.current_collector()
         if state == states.FAILURE and collector is not None:
             return collector.has_failed
         return state in states.READY_STATES
 
     def _send_again(self, lineage: steps.Lineage, *, has_run: bool = True) -> None:
-        """Send the message again as a new task, because the attempts of one task would come to an end."""
+        """Requeue the message as a new task of Orbit, because one task only has a limited number of attempts."""
         requeue_count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
         first_sent_fields = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
         submission = build_submission(

@@ -1,4 +1,11 @@
-"""The functions that a worker calls for Celery's messages. `Handlers.run` has the steps of a run."""
+"""The handlers that a worker calls for the tasks of Orbit whose payloads are Celery messages.
+
+`Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result. The others run
+the body of an `exactly_once` task, and our internal tasks. `worker.tasks` registers them all.
+
+With our result backend, a task's *outcome* (its state and its next steps) is collected while it runs, and attached to
+its result, so that all of it commits together.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +56,7 @@ _log: Final = get_logger(__name__)
 
 
 class Handlers:
-    """The handlers for one Celery app. `keeps_value` names the tasks whose values a result function needs."""
+    """The handlers for one Celery app. `keeps_value` names the tasks whose values an `on_success` function needs."""
 
     def __init__(self, celery: Any) -> None:
         self._celery = celery
@@ -57,13 +64,17 @@ class Handlers:
         self.keeps_value: set[str] = set()
 
     def run(self, payload: Raw, context: TaskContext) -> object:
-        """Run a message that the gate has let through, and return the result for Orbit."""
+        """Run a message that has passed the checks of `worker.gate`, and return the result for Orbit.
+
+        An `exactly_once` task is not called here. Its message is *handed back* as the result, and the transaction that
+        stores this result calls `run_body`.
+        """
         message = self._parse_message(payload)
         task, headers = self._task_of(message), message["headers"]
         keeps_value = task.name in self.keeps_value
 
         def work() -> object:
-            # With a rate limit, an earlier attempt may only have come before its turn.
+            # With a rate limit, an earlier attempt may only have been sent back for being too early.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()
@@ -82,7 +93,7 @@ class Handlers:
             return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
-        """Run the `exactly_once` body of a message that `run` has handed back."""
+        """Run an `exactly_once` task whose message `run` has handed back, in the transaction that stores it."""
         enter_task(event.task_id, event.handler, event.labels)
         message = encrypted.mark_if_task_is_encrypted(
             self._celery, parse_and_decrypt_message(exactly_once.handed_back_payload(event))
@@ -92,7 +103,7 @@ class Handlers:
             body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
-        """Tell Celery of an end that its tracer has not seen."""
+        """Run an announcement: Celery's hooks, signals and next steps for an outcome that its tracer has not seen."""
         message = self._parse_message(payload)
         ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))  # so that another attempt sends no callback twice
         task = self._task_of(message)
@@ -103,7 +114,7 @@ class Handlers:
         return None
 
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
-        """Run the task of a chord, or one that carries a part of an end."""
+        """Run the internal task that sends a chord's callback, or one that carries a part of a large outcome."""
         message = self._parse_message(payload)
         with outages.wait_during_task(context), encrypted.track_run(message), _translating_decryption_errors():
             return announcing.run_for_any_worker(self._celery, message, context)
@@ -114,11 +125,11 @@ class Handlers:
             revoking.store_revoked_states(self._celery, notice)
 
     def has_our_backend(self, task: Any) -> bool:
-        """A task can have another result backend than its app."""
+        """Whether a task uses our result backend. It can have another one than its app."""
         return self._has_backend and isinstance(task.backend, backend.Backend)
 
     def _parse_message(self, payload: Raw) -> Message:
-        """Raises WorkerFailure."""
+        """Parse and decrypt a payload. Raises WorkerFailure."""
         with _translating_decryption_errors():
             return encrypted.mark_if_task_is_encrypted(self._celery, parse_and_decrypt_message(bytes(payload)))
 
@@ -130,7 +141,10 @@ class Handlers:
 
 
 def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
-    """Celery allows any value, and Orbit only keeps this copy for the pages."""
+    """Return a task's value as JSON for Orbit, or None if it is ignored, too large or not JSON.
+
+    That is no error, because Celery allows any value, and Orbit only keeps this copy for display.
+    """
     with suppress(Unfit, TooLarge):
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
             copy = Raw(text.encode())
@@ -144,7 +158,10 @@ def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
 
 @contextmanager
 def _translating_decryption_errors() -> Iterator[None]:
-    """For a block that has no effect. A task's version names one key, but the task of a chord can need others."""
+    """Turn a missing key or a damaged ciphertext into WorkerFailure. Only for a block without side effects.
+
+    Orbit only gives a task to a worker with the key that its version names, but the task of a chord can need others.
+    """
     try:
         yield
     except KeyMissing as error:
@@ -155,5 +172,6 @@ def _translating_decryption_errors() -> Iterator[None]:
 
 
 def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
+    """Return a context in which sending tasks and storing states wait out a MySQL outage instead of failing."""
     django_results.retry_during_outages(result_backend)
     return outages.wait_during_task(context)

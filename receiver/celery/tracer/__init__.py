@@ -1,12 +1,15 @@
-"""Celery's own request and tracer, which decide what a task means.
+"""Run tasks with Celery's own `Request` and tracer, so that they behave as in Celery's worker.
 
-run             gives a message to both; the base of each kind of run
+The tracer is the function from `celery.app.trace.build_tracer`. It calls a task, sends its signals, calls its hooks,
+stores its state, and sends its next steps.
+
+run             the base class that gives a message to the request and the tracer
 awaiting        awaits an async task, and async hooks
 aio_pool        puts Celery's tracer back in the place of celery-aio-pool's
-caller_thread   lets the caller of an eager one run its queries with Django
+caller_thread   runs the Django queries of an eager async task in the caller's thread
 loops           the event loop on which an async task runs
 errbacks        sends an errback as a task if Celery would call it inline, where it could run twice
-receipts        what `once` must know about the running task
+receipts        tells `once` what it must know about the running task
 closure         wraps the function that a tracer calls
-stand_in        lets that tracer run another function in the place of a task
+task_proxy      lets a tracer run another function in the place of a task
 """

@@ -1,7 +1,8 @@
-"""Let Celery's own tracer run the tasks of an application that has installed the one of celery-aio-pool.
+"""Use Celery's own tracer in an application that has installed the one of the library celery-aio-pool.
 
-That is a copy of an old tracer of Celery, which calls a task in another thread, with another event loop. So an async
-engine would be shared between two loops, and no time limit would reach a task. `awaiting` does its job instead.
+The tracer is the function that calls a task with its signals and hooks. That library replaces Celery's `build_tracer`
+with a copy of an old version, which calls a task in another thread, with another event loop. So an async engine would
+be shared between two loops, and no time limit would reach a task. Our module `awaiting` runs async tasks instead.
 """
 
 from __future__ import annotations
@@ -22,14 +23,21 @@ from receiver.celery.tracer.closure import wrap_task_function
 
 
 def bypass_tracer() -> None:
-    """Call this before a tracer is built. Apps with another transport keep the library's tracer."""
+    """Patch the library if it is imported. Call this before a tracer is built.
+
+    Apps with another transport keep the library's tracer.
+    """
     if (library_function := getattr(sys.modules.get("celery_aio_pool"), "build_async_tracer", None)) is not None:
         _redirect(library_function)
 
 
 @cache
 def _redirect(library_function: FunctionType) -> None:
-    """Change the function itself, because a wrapper such as Sentry's keeps it, and the library can install it again."""
+    """Make the library's function call `_build_tracer`, by replacing its code object with that of `_forward`.
+
+    Rebinding its name would not do, because a wrapper such as Sentry's keeps the function, and the library can install
+    it again.
+    """
     build = partial(
         _build_tracer, _load_celery_builder(), _copy_function(library_function, library_function.__globals__)
     )
@@ -38,13 +46,14 @@ def _redirect(library_function: FunctionType) -> None:
 
 
 def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: object) -> object:
-    """This runs with the globals of the library, so it can use none of ours."""
+    """Call `receiver_build`. This code runs with the globals of the library, so it can use none of ours."""
     return receiver_build(*args, **kwargs)
 
 
 def _build_tracer(
     celery_builder: Any, library_builder: Any, name: str, task: Any, *args: object, **kwargs: object
 ) -> object:
+    """Build Celery's tracer for an app with our transport, and the library's for any other."""
     if not uses_our_transport(task.app):
         return library_builder(name, task, *args, **kwargs)
     tracer = celery_builder(name, task, *args, **kwargs)

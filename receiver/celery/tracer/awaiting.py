@@ -1,7 +1,11 @@
-"""Await an `async def` task, whose coroutine Celery would take for its value, and such hooks, which it would drop.
+"""Support `async def` Celery tasks and hooks, by wrapping them so that their coroutines are run to completion.
 
-Only Celery's own call is awaited, and any other caller gets the coroutine. That happens right around the function, so
-that `autoretry_for` and `pydantic` see its real outcome. A custom `__call__` gets the coroutine, and must run it.
+Celery itself would take a task's coroutine for its return value, and would drop that of a hook. A worker calls
+`prepare_task` for each task when it starts, and so does an eager call. `loops` has the event loop.
+
+Only Celery's own call of a task is awaited. Any other caller, such as `await my_task()` in another task, gets the
+coroutine. The wrapper goes directly around the task's function, so that the wrappers of `autoretry_for` and `pydantic`
+see its real outcome. A base class with a custom `__call__` gets the coroutine, and must await it.
 """
 
 from __future__ import annotations
@@ -42,7 +46,8 @@ _HOOK_CALLER_MODULES: Final = ("celery.", "receiver.celery.")
 EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
 """The name of the task that is called eagerly."""
 _WAITING_THREAD: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
-"""Celery's id of the thread that waits for the running coroutine. The list is empty once that has ended."""
+"""Celery's id of the thread that waits for the running coroutine, in a list. That is emptied once the coroutine has
+ended, so that copies of the context lose the id too."""
 _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 
 
@@ -74,7 +79,10 @@ def prepare_hooks(task: Any) -> None:
 
 
 def share_request(task: Any) -> None:
-    """Celery keeps `self.request` and `current_task` for each thread or greenlet, but a coroutine can use several."""
+    """Let a coroutine see the `self.request` and `current_task` of the thread that waits for it.
+
+    Celery keeps these for each thread or greenlet, but a coroutine can run in other threads.
+    """
     task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _request_thread_id
 
 
@@ -95,18 +103,18 @@ def _wrap_hook(task: Any, name: str) -> None:
 
 
 def _bound_class_attribute(task: Any, name: str) -> Any:
-    """Look it up for each call, because a test can patch the class at any time."""
+    """Return a hook of the task's class, bound to the task. Call this each time, because a test can patch the class."""
     attribute = inspect.getattr_static(task.__class__, name)
     return attribute.__get__(task, task.__class__) if hasattr(attribute, "__get__") else attribute
 
 
 def await_if_coroutine(value: object) -> object:
-    """Return the value of a coroutine that has not started, and any other value as it is."""
+    """Run a coroutine that has not started, and return its value. Return any other value as it is."""
     return _run_to_completion(value) if is_unstarted_coroutine(value) else value
 
 
 def function_attribute_of(task: Any) -> str:
-    """Return the attribute that has a task's own function, which `autoretry_for` moves."""
+    """Return the name of the attribute that has a task's own function, which `autoretry_for` moves."""
     return "_orig_run" if hasattr(task, "_orig_run") else "run"
 
 
@@ -116,7 +124,10 @@ def is_unstarted_coroutine(value: object) -> bool:
 
 
 def _may_be_async(function: Any, seen: set[int]) -> bool:
-    """A decorator has the function in `__wrapped__` or in its closure. Only a call shows what it does with it."""
+    """Whether a function is async, or is a decorator's wrapper around one that is.
+
+    A wrapper has the function in `__wrapped__` or in its closure. Only a call shows whether it returns the coroutine.
+    """
     if id(function) in seen:
         return False
     seen.add(id(function))
@@ -129,7 +140,10 @@ def _may_be_async(function: Any, seen: set[int]) -> bool:
 
 
 def _find_pydantic_cell(function: Any) -> CellType | None:
-    """Return where the wrapper of `pydantic=True` keeps the task's function, whose value it must get."""
+    """Return the closure cell in which the wrapper of `pydantic=True` keeps the task's function, or None.
+
+    That wrapper must get the function's value, and not its coroutine.
+    """
     if getattr(function, "__globals__", {}).get("__name__") != "celery.app.base":
         return None
     cells: dict[str, CellType] = dict(zip(function.__code__.co_freevars, function.__closure__, strict=True))
@@ -137,11 +151,15 @@ def _find_pydantic_cell(function: Any) -> CellType | None:
 
 
 def _claim_call(task: Any) -> bool:
-    """Return whether the call that begins now is Celery's own. For a message or an eager call, that is the first."""
+    """Return whether the call of a task that begins now is Celery's own, and so must be awaited.
+
+    For a message or an eager call, that is the first call with its request, which this marks as used. A later one is
+    only Celery's if it comes directly from one of `_INLINE_CALLER_MODULES`.
+    """
     request = task.request
     if not (request.called_directly or request.get("receiver_was_called")):
         request.receiver_was_called = True
-        return request.is_eager or not is_exactly_once(task)  # the receiver refuses the coroutine of a body
+        return request.is_eager or not is_exactly_once(task)  # a worker refuses an async exactly_once task
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")
         if module in _INLINE_CALLER_MODULES:
@@ -152,6 +170,8 @@ def _claim_call(task: Any) -> bool:
 
 
 def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., object]:
+    """Wrap a task's function, so that Celery's own call awaits it."""
+
     class Awaiting(partial[object]):
         """A partial, because `iscoroutinefunction` looks through one, and a caller may ask that about `run`."""
 
@@ -164,6 +184,8 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
 
 
 def _wrap_custom_call(original: Callable[..., Any]) -> Callable[..., object]:
+    """Wrap the `__call__` of a task's base class. Celery's call raises TypeError if that does not await the task."""
+
     @wraps(original)
     def call(task: Any, /, *args: object, **kwargs: object) -> object:
         is_from_celery = _claim_call(task)
@@ -179,6 +201,7 @@ def _wrap_custom_call(original: Callable[..., Any]) -> Callable[..., object]:
 
 
 def _run_to_completion(value: Any) -> object:
+    """Run a coroutine, and any coroutine that it returns, and return the final value. This blocks."""
     run, waiting_thread = _choose_runner(), [_request_thread_id()]
     token = _WAITING_THREAD.set(waiting_thread)
     try:
@@ -191,6 +214,7 @@ def _run_to_completion(value: Any) -> object:
 
 
 def _choose_runner() -> Callable[[Any], object]:
+    """Return the function that runs a coroutine here. An eager call with asgiref loaded needs `caller_thread`."""
     # A sender needs none of the runner, and an application without Django may have no asgiref.
     from orbit.sdk.runner.processes.limits import OwnLimits
     from receiver.celery.tracer import loops
@@ -205,4 +229,5 @@ def _choose_runner() -> Callable[[Any], object]:
 
 
 def _request_thread_id() -> object:
+    """Return the id under which Celery keeps the current request: that of the waiting thread, or else of this one."""
     return next(iter(_WAITING_THREAD.get() or ()), None) or get_ident()

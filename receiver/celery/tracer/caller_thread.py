@@ -1,10 +1,11 @@
-"""Let the `sync_to_async` calls of an eager async task, such as those of Django's ORM, run in the caller's thread.
+"""Let the `sync_to_async` calls of an eager async Celery task, such as Django's queries, run in the caller's thread.
 
-Under ASGI, asgiref has one thread for all blocking code of a request. If that thread only waited for the task, the task
-would wait for it in turn. `async_to_sync` makes it serve such calls, which then also see the caller's transaction.
+Under ASGI, asgiref has one thread for all blocking code of a request. If that thread calls a task eagerly and only
+waits for it, the task's queries wait for that thread in turn, which is a deadlock. Waiting inside `async_to_sync` makes
+the thread serve such calls, which then also see the caller's transaction.
 
-The coroutine itself still runs on the loop of `loops`. `async_to_sync` would give it a new loop for each call, which
-breaks shared clients, or that of the server, which a blocking task would stall.
+The coroutine itself still runs on the loop of the module `loops`. `async_to_sync` would give it either a new loop for
+each call, which breaks shared clients, or the loop of the server, which a blocking task would stall.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from receiver.celery.tracer import loops
 
 
 def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
-    """Like `loops.run`. A caller with a running loop, such as an async view, passes on the thread that serves it."""
+    """Like `loops.run_coroutine`, but serve the coroutine's `sync_to_async` calls while waiting.
+
+    If the caller has a running loop, as an async view does, they go to the thread that serves that caller instead.
+    """
     call = _CoroutineCall(coroutine)
     if asyncio._get_running_loop() is not None:  # noqa: SLF001
         return call.wait()
@@ -37,13 +41,17 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
 
 
 class _CoroutineCall:
-    """Takes asgiref's executor along to another thread, which asgiref only does for threads that it has started."""
+    """Runs a coroutine in the loop's thread, with the caller's asgiref executor.
+
+    asgiref itself only passes its executor on to threads that it has started.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:
         self._coroutine = coroutine
         self._task: asyncio.Task[Any] | None = None
 
     def wait(self) -> object:
+        """Block until the coroutine has ended, and copy its context variables back to the caller."""
         executor, context = getattr(AsyncToSync.executors, "current", None), copy_context()
         try:
             return context.run(loops.run_coroutine, self._run(executor))
@@ -54,7 +62,7 @@ class _CoroutineCall:
                     variable.set(value)
 
     async def _run(self, executor: object) -> object:
-        """A cancellation passes to the coroutine."""
+        """Await the coroutine with this executor. A cancellation passes to the coroutine."""
         AsyncToSync.executors.current = executor
         self._task = asyncio.current_task()
         try:

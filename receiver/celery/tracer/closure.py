@@ -1,4 +1,8 @@
-"""Step in between Celery's tracer and a task's function. Celery has no hook there."""
+"""Put a wrapper between Celery's tracer and the task function that it calls. Celery has no hook there.
+
+The tracer is the closure that `celery.app.trace.build_tracer` returns. It has the function in its free variable `fun`,
+whose cell this module overwrites.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,10 @@ from functools import partial
 
 
 def wrap_task_function(tracer: Callable[..., object], around: Callable[[Callable[[], object]], object]) -> None:
-    """Let `around` make each call of the function in a tracer's closure, unless a library has hidden the tracer."""
+    """Make a tracer call `around(call)`, where `call()` runs the task's function with its arguments.
+
+    This does nothing if a library has wrapped the tracer so that its closure cannot be found.
+    """
     original = inspect.unwrap(tracer)
     if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:
         return

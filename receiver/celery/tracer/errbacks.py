@@ -1,8 +1,9 @@
-"""Send an errback with `exactly_once`, `once` or a concurrency key as a task, even if Celery would call it inline.
+"""Send an errback as a task of its own if it has `exactly_once`, `once` or a concurrency key.
 
-Celery calls an errback of the form `(request, exc, traceback)` as a function, in the failed task's process. It would
-have no transaction, receipt or key of its own there, and every attempt would call it again. So its three arguments are
-serialized, and restored just before its body runs. Waiting tasks have this form, so it may only grow.
+Celery calls an errback of the form `(request, exc, traceback)` inline, as a function in the failed task's process.
+These options cannot work there: it would have no transaction, no record that it has run and no key of its own, and
+every attempt would call it again. So its three arguments are serialized into a message, and `restore_arguments`
+rebuilds them just before it runs. Waiting tasks have this format, so it may only be extended.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from receiver.celery.messages.conversion import is_exactly_once, is_wrapped_in_o
 from receiver.celery.tracer.task_proxy import TaskProxy
 
 _EXCEPTION_HEADER: Final = "errback_exception"
-"""The header that has the exception. Among the arguments, its message stands in for it."""
+"""The message header that has the exception. The arguments only have the exception's text in its place."""
 _ARGUMENT_FIELDS: Final = ("args", "kwargs")
 _CANVAS_FIELDS: Final = ("chain", "chord", "callbacks", "errbacks", "options")
-"""These fields of a request have further tasks, with arguments of any size."""
+"""These fields of a request are left out, because they have further tasks, with arguments of any size."""
 
 
 def intercept_inline_errbacks(backend: Any) -> None:
@@ -42,7 +43,11 @@ def intercept_inline_errbacks(backend: Any) -> None:
 def _call_errbacks(
     celery: Any, original: Callable[..., None], request: Any, error: Exception, traceback: str | None
 ) -> None:
-    """Celery still decides which errbacks are inline. Those with the option only do something else when called."""
+    """Replace a backend's `_call_task_errbacks`, which is `original`.
+
+    Celery still decides which errbacks are inline. Those that need a task of their own are swapped for signatures that
+    only record such a call, and are sent afterwards.
+    """
     errbacks = [celery.signature(errback) for errback in request.errbacks]
     needs_own_task = [_needs_own_task(celery, errback) for errback in errbacks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
@@ -72,6 +77,8 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
 
 
 class _ErrbackProxy(TaskProxy):
+    """An errback's task with another function."""
+
     __slots__ = ()
 
     @property
@@ -88,6 +95,7 @@ def _recording_signature(errback: Any, called: list[Any]) -> Any:
 
 
 def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str | None) -> None:
+    """Send an errback with the request, the exception and the traceback, or with less if that cannot be sent."""
     parent_options = {"parent_id": request.id, "root_id": request.root_id or request.id}
     send = partial(errback.apply_async, transactional=True, ignore_result=True, **parent_options)
     if errback.immutable:
@@ -110,7 +118,7 @@ def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str |
         with suppress(EncodeError, InvalidRequest):
             send_with(all_fields, _serializable_attributes(vars(error)), serializer=serializer)
             return
-    # With exactly_once, a message is smaller than that of the failed task may be. The errback must run all the same.
+    # An exactly_once message has a lower size limit than that of the failed task. The errback must run all the same.
     send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
 
 
@@ -125,7 +133,7 @@ def _serializable_attributes(attributes: Mapping[str, object]) -> dict[str, obje
 
 
 def restore_arguments(task: Any, request: Mapping[str, Any], args: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the arguments for a task's function. Unless it is such an errback, they are unchanged."""
+    """Return the arguments for a task's function. They are unchanged, unless `_send_as_task` has sent this task."""
     if (header := request.get(_EXCEPTION_HEADER)) is None:
         return args
     exception_fields = json.loads(header)

@@ -1,7 +1,9 @@
-"""Run a task's coroutine for blocking code. A process has one loop for that, because clients are bound to theirs.
+"""Run the coroutine of an async Celery task from the blocking code of Celery's tracer.
 
-A child runs the loop in its main thread, where time limits work. Otherwise, all threads share a loop that has its own.
-That is never the worker's loop, so a task that blocks cannot stall a lease.
+A process uses the same event loop for all tasks, because async clients are bound to the loop on which they were made. A
+child process of the worker runs that loop in its main thread, where the signals for time limits work. In any other
+process, all threads share a loop that has a thread of its own. That is never the worker's own loop, so a task that
+blocks cannot stall the renewal of leases.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from orbit.sdk.runner.processes.server import ALARM
 
 _loop_start_lock: Final = threading.Lock()
 _BLOCKS_SHARED_LOOP: Final = ContextVar("receiver_celery_blocks_loop", default=False)
+"""True within a call for which the shared loop is blocked, so that nested calls do not wait for that loop."""
 
 
 def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
@@ -35,7 +38,8 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
         return call.result()
     with _loop_start_lock:
         loop = _shared_loop(os.getpid())
-    if running_loop is loop or _BLOCKS_SHARED_LOOP.get():  # an eager call inside an async task blocks that loop
+    if running_loop is loop or _BLOCKS_SHARED_LOOP.get():
+        # An eager call inside an async task blocks the shared loop, so it gets a temporary one in another thread.
         token = _BLOCKS_SHARED_LOOP.set(True)
         try:
             with ThreadPoolExecutor(1) as thread:
@@ -52,7 +56,7 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
 
 
 class _CoroutineCall:
-    """Keeps a coroutine's outcome away from the loop, which SystemExit would stop."""
+    """Runs a coroutine, and keeps its value or exception. A SystemExit that reached the loop would stop it."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:
         self._coroutine = coroutine
@@ -62,17 +66,18 @@ class _CoroutineCall:
         self.has_outcome = False
 
     async def run(self) -> None:
-        """A cancellation becomes the outcome. Afterwards, this ends what the coroutine was waiting for."""
+        """Await the coroutine, and then end what it was still waiting for. A cancellation becomes its exception."""
         leftovers = Leftovers()
         try:
             self._value = await self._coroutine
-        except BaseException as error:  # noqa: BLE001 - `outcome` raises it
+        except BaseException as error:  # noqa: BLE001 - `result` raises it
             self.error = error
         self._context, self.has_outcome = copy_context(), True
         attempt = ATTEMPT.get()
         await leftovers.end(waits_for_threads=attempt is None or not attempt.ends_its_process)
 
     def result(self) -> object:
+        """Return the value or raise the exception, and give the coroutine's context variables to the caller."""
         for variable, value in self._context.items():
             variable.set(value)  # for the hooks, as after a plain task
         if self.error is not None:
@@ -82,17 +87,18 @@ class _CoroutineCall:
 
 @cache
 def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
-    """A fork lacks the thread, so each process needs its own."""
+    """Start the loop that all threads share. It is cached by process id, because a fork lacks the loop's thread."""
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, name="receiver-celery-loop", daemon=True).start()
     return loop
 
 
 def _run_in_child(call: _CoroutineCall) -> None:
-    """Return only when the coroutine has ended, so that it cannot resume during the next task.
+    """Run a coroutine in a child's main thread. Return only when it has ended, so it cannot resume in the next task.
 
-    A signal's exception cancels a coroutine that waits, and then replaces the CancelledError. It is not thrown in,
-    because a driver only discards a connection with an unread answer after a cancellation.
+    Time limits are signals whose handlers raise an exception. If the coroutine is waiting at an `await` then, it is
+    cancelled, and that exception replaces the CancelledError afterwards. The exception is not thrown into the
+    coroutine, because a database driver only discards a connection with an unread answer after a cancellation.
     """
     loop = child_loop()
     task: asyncio.Task[None] | None = None
@@ -111,7 +117,7 @@ def _run_in_child(call: _CoroutineCall) -> None:
             handler(*arguments)
         except BaseException as error:
             if call.has_outcome:
-                return  # its leftovers are being ended, which a hard limit can still cut short
+                return  # only the clean-up is left, which a hard limit can still cut short
             if task is not None and asyncio.current_task(loop) is task:
                 raise  # it may be blocking, and never reach an `await`
             interruptions.append(error)  # a callback of the loop would swallow it
@@ -140,7 +146,10 @@ def _run_in_child(call: _CoroutineCall) -> None:
 
 @contextmanager
 def _wrapping_soft_limit_handler(wrapper: Callable[..., None]) -> Iterator[None]:
-    """A hard limit needs no such care, because the child is killed if its exception gets lost."""
+    """Within this context, the soft time limit's signal calls `wrapper` with the original handler and its arguments.
+
+    A hard limit needs no such care, because the child is killed if its exception gets lost.
+    """
     if not callable(handler := signal.getsignal(ALARM)):
         yield
         return

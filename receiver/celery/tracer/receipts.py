@@ -1,4 +1,9 @@
-"""What `once` must know about a task of Celery."""
+"""Let a Celery task use `once`, by telling `receiver.receipts` about the running task.
+
+`once` commits a *receipt* with the application's rows, as proof that a piece of work is done, so that a later attempt
+or retry skips it. For that, it must know which tasks are tries of the same work, and whether the task has already
+failed. An *attempt* is one execution of a task by Orbit's runner, which keeps it in `ATTEMPT`.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +28,15 @@ if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message
 
 _FAILED_RUN: Final[ContextVar[runs.Run | None]] = ContextVar("receiver_celery_failed", default=None)
-"""The run whose task has failed, for its hooks. An async one can run in another thread."""
+"""The run whose task has failed. It is a context variable, because an async hook can run in another thread."""
 
 
 class CeleryRun(runs.Run):
-    """A retry is a new task for Orbit, so the history goes by the lineage, which retries inherit.
+    """What `once` knows about a running Celery task.
 
-    A replacement can inherit it too, and the items of a map share it. Both are other work, so each has its own scope.
+    Celery's retry is a new task for Orbit, so receipts are stored under the task's *lineage*: the idempotency key that
+    retries inherit from the first task. A replacement can inherit it too, and the items of a map share it. Both are
+    other work, so each has its own `scope` within the lineage.
     """
 
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
@@ -47,7 +54,10 @@ class CeleryRun(runs.Run):
         """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:
-        """After a failure, a hook could take the receipt that the task has rolled back, and a retry would skip it."""
+        """Also refuse `once` in the hooks of a failed task.
+
+        A hook could write the receipt that the task has rolled back, and a retry would then skip the work.
+        """
         if _FAILED_RUN.get() is self:
             raise runs.logged_error(runs.IN_HOOK_MESSAGE.format(used_by))
         super().check_can_have_receipt(used_by)
@@ -57,12 +67,12 @@ class CeleryRun(runs.Run):
         return database_variables()
 
     def _can_resume_elsewhere(self) -> bool:
-        """Its message is sent again, which needs no attempt."""
+        """True until the task has ended. Its message is sent again for that, so it needs no remaining attempt."""
         return collecting.collector_if_task_ended() is None
 
 
 class FailureNotingTraceInfo(TraceInfo):  # type: ignore[misc]  # - Celery ships no types
-    """The tracer makes one of these when a task has raised an exception, before it calls any hook or errback."""
+    """Calls `note_failure`. The tracer makes one when a task has raised an exception, before any hook or errback."""
 
     __slots__ = ()
 
@@ -72,7 +82,7 @@ class FailureNotingTraceInfo(TraceInfo):  # type: ignore[misc]  # - Celery ships
 
 
 class _MapItems(list[Any]):
-    """The items of a map. Celery's own task calls a function for each."""
+    """The items of `celery.map` or `celery.starmap`. Iterating over them gives each its own scope for receipts."""
 
     def __init__(self, items: Any, run: CeleryRun) -> None:
         super().__init__(items)
@@ -97,15 +107,17 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
 
 
 def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
-    """Let a recorded stop replace a task's outcome before the tracer stores that, or sends the next steps.
+    """Make a tracer see the exception that has stopped the attempt, even if the task has caught it.
 
-    If a library has hidden the tracer, the runner still raises the stop, but only after Celery has seen the task's own
-    outcome.
+    Such a stop, as for a cancellation or a shutdown, must replace the task's outcome before the tracer stores that, or
+    sends the next steps. If a library has hidden the tracer's closure, the runner still raises the stop, but only after
+    Celery has seen the task's own outcome.
     """
     wrap_task_function(tracer, _call_in_attempt)
 
 
 def _call_in_attempt(call: Callable[[], object]) -> object:
+    """Call the task's function, raise a stop of the attempt if there is one, and remember the function's exception."""
     attempt = ATTEMPT.get()
     try:
         value = call_to_end(attempt, call)

@@ -1,7 +1,12 @@
-"""Give a message to Celery's own request and tracer.
+"""The base class that passes a stored Celery message to Celery's own `Request` and tracer, and the codes of outcomes.
 
-There are three kinds of run: `running.execution` calls the task in a worker's slot, `exactly_once.body` calls it in the
-receiver's transaction, and `running.announcement` only tells Celery how it has ended.
+The tracer is Celery's function that calls a task, sends its signals, calls its hooks, stores its state, and sends its
+next steps. There are three subclasses:
+
+- `running.execution` calls an ordinary task in a worker's thread or child process.
+- `exactly_once.body` calls an `exactly_once` task in the transaction that stores its result.
+- `running.announcement` does not call the task, and only tells Celery how it has ended. Such an *announcement* follows
+  an outcome that the tracer has not seen, as after a crash.
 """
 
 from __future__ import annotations
@@ -38,7 +43,7 @@ RETRIED: Final = "CELERY_RETRY"
 IGNORED: Final = "CELERY_IGNORED"
 REQUEUED: Final = "CELERY_REQUEUED"
 NON_FINAL_CODES: Final = frozenset({RETRIED, IGNORED, REQUEUED})
-"""The codes of tasks that have neither succeeded nor failed."""
+"""The codes with which a task ends in Orbit if, for Celery, it has neither succeeded nor failed."""
 CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
     TASK_RAISED,
     "EXPIRED",
@@ -46,10 +51,10 @@ CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
     "INVALID_PAYLOAD",
     large.MESSAGE_MISSING,
 }
-"""The codes of the ends that Celery has seen. All others need an announcement."""
+"""The error codes of the outcomes that Celery has already seen. All others need an announcement."""
 
 COMMITTED: Final = "committed"
-"""The member of an `end` which says that the state and the next steps have committed with the body."""
+"""The field of an announced outcome which says that an `exactly_once` task has committed its state and next steps."""
 
 
 class TracedRun:
@@ -91,19 +96,26 @@ class TracedRun:
         self._should_requeue = requeue
 
     def receive(self) -> None:
-        """Raises Withdrawn if the message has expired."""
+        """Send `task_received`, as Celery's worker does. Raises Withdrawn instead if the message has expired."""
         if self._request.revoked():
             revoked.discard(self._request.id)  # the application may use the id again
             raise Withdrawn("EXPIRED")
         signals.task_received.send(sender=None, request=self._request)
 
     def _tracking_steps(self, key: str, task_id: str) -> AbstractContextManager[None]:
-        """`key` is that of the message's own task, and `task_id` is Orbit's id of the running one."""
+        """Return a context in which the task's next steps get the same idempotency keys in every attempt.
+
+        `key` is the idempotency key of the message's own task, and `task_id` is Orbit's id of the running one.
+        """
         lineage = steps.lineage_of(self._message, key)
         return steps.track_steps(self._request_dict, self._request.args, lineage=lineage, task_id=task_id)
 
     def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
-        """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
+        """Return a context in which retries and next steps inherit when this work was first sent, for revocations.
+
+        `key` is the idempotency key of the message's own task. A link that still lacks an id gets a random one, as in
+        Celery.
+        """
         step_ids = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
         return first_sent.propagate(self._message, key, self._request_dict, step_ids)
 
@@ -132,7 +144,7 @@ class TracedRun:
         signals.task_failure.send(sender=self._task, exception=error, traceback=info.traceback, **signal_arguments)
 
     def _stored_state(self) -> str:
-        """Celery's cache may have a success that a hook has read, but that never committed."""
+        """Read the task's state from the backend. Celery's cache may have a success that never committed."""
         return str(self._task.backend.get_task_meta(self._request.id, cache=False)["status"])
 
     @property
@@ -141,10 +153,11 @@ class TracedRun:
 
     @property
     def needs_value(self) -> bool:
-        """Whether the backend or a step gets the task's value."""
+        """Whether the result backend or a next step of the canvas gets the task's value."""
         return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
+        """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own."""
         task = TaskProxy(self._task, function)
         trace.build_tracer(
             task.name, task, hostname=TracedRun.hostname, app=task.app, eager=eager, propagate=propagate
@@ -157,8 +170,9 @@ def parse_time_limit(limit: float | str | None) -> float | None:
 
 
 def continuation_fields(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
-    """Return the members of a success that stands for one of NON_FINAL_CODES.
+    """Return the fields of a result that reports one of `NON_FINAL_CODES` to Orbit as a success.
 
-    It has no details, without which a task's own Reject would look like a pause for a deploy. So that is a retry.
+    Such a result has no details. Without them, a requeue by the task's own Reject would look like a pause for a deploy,
+    so it is reported as a retry.
     """
     return {"continued": True, "continued_as": RETRIED if stop.code == REQUEUED and stop.details else stop.code}

@@ -1,4 +1,8 @@
-"""Let Celery's tracer run another function in the place of a task's own, with that task's signals and hooks."""
+"""Let Celery's tracer run another function in the place of a task's own, with that task's signals and hooks.
+
+The tracer is what `celery.app.trace.build_tracer` makes for a task. It gets a `TaskProxy` instead, for example to run
+the hooks for an outcome that is already known.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from celery.local import Proxy
 
 
 class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
-    """A task with another body. Signals take a Proxy for its task."""
+    """Behaves like `task`, but calls `function`. Celery's signals treat a Proxy as the task that it wraps."""
 
     __slots__ = ("run",)
 
@@ -22,4 +26,4 @@ class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
         return self.run(*args, **kwargs)
 
     def before_start(self, *_: object) -> None:
-        """Do nothing, because this belongs to the body."""
+        """Skip this hook. It belongs to the task's own function, so whoever runs that also calls the hook."""

@@ -1,11 +1,11 @@
-"""What `receiver work` does in the place of Celery's worker, mostly in its main process.
+"""What `receiver work` does in the place of `celery worker`, mostly in its main process.
 
-lifecycle   follows the settings of Celery's worker, and sends its signals
-tasks       gives the App a handler for each task, and functions for their results
-gate        drops revoked tasks, terminates running ones, and limits rates
-rates       the turns of tasks with a rate limit
-bootsteps   runs the application's own steps of that worker and of its consumer
-children    makes a child process look like one of Celery's pool
-printing    gives what a task prints to the log
+lifecycle   applies the settings of Celery's worker, and sends its signals
+tasks       registers a handler for each Celery task, and the functions for their results
+gate        drops revoked tasks, terminates running ones, and applies rate limits
+rates       decides when a task with a rate limit may start
+bootsteps   runs the application's own bootsteps
+children    makes a child process look like one of Celery's prefork pool
+printing    redirects what a task prints to the log
 preflight   checks Celery's version and the other workers before a worker starts
 """

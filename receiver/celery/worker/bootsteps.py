@@ -1,4 +1,8 @@
-"""Run an application's own bootsteps with Celery's timer, and send `heartbeat_sent`. Probes are made of these."""
+"""Run an application's own Celery bootsteps in `receiver work`, and send the signal `heartbeat_sent`.
+
+Applications build liveness probes from these two. Our worker has only two of Celery's built-in steps: the timer, and
+the consumer's connection. A bootstep that requires any other is skipped, and `lifecycle` logs its name.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ _AVAILABLE_TO_CONSUMER: Final = Connection
 
 
 def can_run(step: Any, available: type) -> bool:
-    """Whether a step needs no step of Celery but the `offered` one. There is no pool and no hub here."""
+    """Whether a step requires no built-in step of Celery but the `available` one. There is no pool and no hub here."""
     step = symbol_by_name(step)
     if step.__module__.startswith("celery."):
         return step is available
@@ -42,7 +46,7 @@ def skipped_step_names(celery: Any) -> list[str]:
 
 
 class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no types
-    """If its steps fail, the worker goes on, because its tasks need none of them."""
+    """A blueprint that only logs the failures of its steps, because the worker's tasks need none of them."""
 
     order: Sequence[Any] = ()
 
@@ -55,7 +59,7 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
             parent.steps.clear()
 
     def start(self, parent: Any) -> None:
-        """Start the steps, which can block. One that fails only stops those that require it, and so spares a probe."""
+        """Start the steps, which can block. One that fails only stops those that require it, so a probe still runs."""
         failed: set[Any] = set()
         for step in self.order:
             if not failed.isdisjoint(step.requires) or (step in parent.steps and not _try_start(step, parent)):
@@ -72,7 +76,7 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
 
 
 class Blueprint(_TolerantBlueprint):
-    """The timer, the worker's steps that can run, and then those of its consumer."""
+    """The worker's blueprint: the timer, the worker's steps that can run, and then those of its consumer."""
 
     def __init__(self, steps: Any, **_: object) -> None:
         super().__init__([Timer, *(step for step in steps if can_run(step, _AVAILABLE_TO_WORKER))])
@@ -102,7 +106,7 @@ class Blueprint(_TolerantBlueprint):
 
 
 class Consumer:
-    """The parent of a consumer's steps, and `state.consumer` for remote commands. It has no pool."""
+    """A minimal replacement for Celery's consumer: the parent of its steps, and `state.consumer` in remote control."""
 
     def __init__(self, worker: Any) -> None:
         self.app = worker.app
@@ -135,7 +139,7 @@ def _try_start(step: Any, parent: Any) -> bool:
 
 
 class _NullEventDispatcher:
-    """Stands for Celery's dispatcher of events, so that its heart beats although no event is sent."""
+    """An event dispatcher that drops all events. Celery's `Heart` needs one in order to send `heartbeat_sent`."""
 
     enabled = True
 

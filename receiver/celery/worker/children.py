@@ -1,6 +1,7 @@
-"""Make a child process look like one of Celery's prefork pool.
+"""Make a child process of `receiver work` look to the application like one of Celery's prefork pool.
 
-Celery's `process_initializer` cannot be called for this, because it resets the signals that end a task on time.
+Celery's `process_initializer` cannot be called for this, because it resets the signal handlers that enforce our time
+limits.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from celery.result import denied_join_result
 
 @contextmanager
 def as_pool_process(celery: Any, hostname: str, slot: int) -> Iterator[None]:
-    """Name this process and send its signals. A child that replaces another has the same `slot`."""
+    """Name this process, and send `worker_process_init` before the block and `worker_process_shutdown` after it.
+
+    `slot` is the child's index in the pool. A child that replaces another has the same one.
+    """
     # Applications choose a port, a device or a log file by these. Unlike Celery's, the process is no daemon, so that a
     # task can have children.
     for process in (billiard.current_process(), multiprocessing.current_process()):

@@ -1,4 +1,12 @@
-"""What Celery's worker does in its main process: it drops revoked tasks, limits rates, and knows the running tasks."""
+"""The checks around each Celery task in a worker's main process: revocations, termination and rate limits.
+
+A *gate* is the object that Orbit's runner consults about each task. It calls `check` and `admit` before the task runs,
+`began` and `ended` around the call, and `may_wait` for its result. `check`, `admit` and `ended` can return an outcome
+(the runner's type `Word`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
+this subclass adds what Celery's worker does.
+
+A *slot* is the capacity for one running task.
+"""
 
 from __future__ import annotations
 
@@ -48,13 +56,13 @@ if TYPE_CHECKING:
 RATE_LIMITED: Final = "CELERY_RATE_LIMITED"
 
 TERMINATE_POLL_INTERVAL_S: Final = 0.5
-"""How often a worker with running tasks looks for `terminate`."""
+"""How often a worker checks whether one of its running tasks was revoked with `terminate=True`."""
 
 _log: Final = get_logger(__name__)
 
 
 class ActiveTask(NamedTuple):
-    """A running task. `started_at` is a Unix time."""
+    """A running task, for `celery inspect active`. `started_at` is a Unix time."""
 
     message: Message
     pid: int
@@ -70,7 +78,7 @@ class _RunningTask:
 
 
 class CeleryGate(AppGate):
-    """Only `active` and `totals` are for other threads."""
+    """The gate of a worker with Celery tasks. Only `active` and `totals` may be used from other threads."""
 
     def __init__(self, app: App) -> None:
         super().__init__(app)
@@ -89,7 +97,11 @@ class CeleryGate(AppGate):
         ]
 
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
-        """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. See `first_sent`."""
+        """Return which revocations apply to a task, or None if it cannot be revoked.
+
+        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. `first_sent` has the time that
+        counts for this.
+        """
         if not _is_celery_payload(payload_version):
             return super().lookup_for(key, payload_version, payload)
         if not isinstance(payload, dict) or (headers := _task_headers(payload_version, payload)) is None:
@@ -105,13 +117,16 @@ class CeleryGate(AppGate):
         return self._app.celery is not None and is_used_by(self._app.celery)
 
     async def admit(self, task: AssignedTask) -> Word | None:
-        """Give an early task back to Orbit. Safe to cancel."""
+        """Apply the rate limit. Return None once the task may start, or else the outcome to report. Safe to cancel.
+
+        A task that is too early either waits here, or goes back to Orbit as a retryable failure; see `rates`.
+        """
         if self._is_late_revocation_notice(task):
             return Returned(None)
         if (limiter := self._rate_limiter_for(task)) is None:
             return None
         now = time.monotonic()
-        # By its third attempt, a task has had a turn, if only at another worker.
+        # By its third attempt, a task has been given a start time (a turn), if only by another worker.
         had_turn = limiter.arrive(task.task_id, now) or task.attempt_number >= 3
         if not self._may_keep_slot(task, limiter, now, had_turn=had_turn):
             delay_s = limiter.postpone(task.task_id, now, is_new=task.attempt_number == 1)
@@ -138,20 +153,28 @@ class CeleryGate(AppGate):
             )
 
     def ended(self, call: AnyCall) -> Word | None:
-        """A terminated task is revoked, and needs no review, unless it has come to an outcome of its own."""
+        """Return the outcome of a call. One that we have terminated counts as revoked, unless it had its own outcome.
+
+        Otherwise it would look like a crash, which an operator has to review.
+        """
         running = self._running.pop(call, None)
         if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
-            note_write()  # a child cannot tell the relay that it has sent the next step
+            note_write()  # wake the outbox relay, which a child cannot tell that it has sent the next step
         if running and running.terminate_signal and isinstance(call.word, Crashed | Uncalled):
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.word
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """No task can wait for one of Celery's with `after`. A shared handler passes a result on to the task's own."""
+        """Whether a task's success may be stored later, in a batch, because nothing is waiting for it.
+
+        No task can wait for a Celery task with `after`, so unlike the base class, this does not ask whether any task is
+        blocked. If several tasks share the handler, the functions of the task itself decide.
+        """
         if self.has_blocked is None or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
         if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
-            # This end is already late. If it is a part of a large one, a chord may need the states that it carries.
+            # An internal task reports an outcome that is already late. If that is a part of a large outcome, a chord
+            # may need the states that it carries.
             return False
         name = (
             task.labels.get("task", task.handler)
@@ -161,7 +184,7 @@ class CeleryGate(AppGate):
         return self._is_only_stored(name, task, result) and not self._is_awaited(task)
 
     def _is_awaited(self, task: AssignedTask) -> bool:
-        """Whether a reader had begun to wait for the value when the task's revocations were last looked up."""
+        """Whether a caller of `get` was waiting for the value when the task's revocations were last looked up."""
         if self.revoked is None or (headers := _task_headers(task.payload_version, task.payload)) is None:
             return False
         return stored_id(headers.get("id")) in self.revoked.awaited
@@ -191,7 +214,7 @@ class CeleryGate(AppGate):
         return isinstance(ids, list) and all(one in running for one in ids)
 
     def _rate_limiter_for(self, task: AssignedTask) -> RateLimiter | None:
-        """Read the limit for each task, because Celery's command `rate_limit` changes it."""
+        """Return the limiter for a task, or None. The limit is read each time, because remote control can change it."""
         celery, headers = self._app.celery, _task_headers(task.payload_version, task.payload) or {}
         name = str(headers.get("task"))
         limit = getattr(celery.tasks.get(name), "rate_limit", None)
@@ -202,7 +225,7 @@ class CeleryGate(AppGate):
         return self._rate_limiters[name]
 
     def _may_keep_slot(self, task: AssignedTask, limiter: RateLimiter, now: float, *, had_turn: bool) -> bool:
-        """Whether a task with a rate limit keeps its slot. Going back to Orbit uses one of its attempts."""
+        """Whether a task with a rate limit starts or waits here. Going back to Orbit uses one of its attempts."""
         if task.attempt_number >= task.max_attempts:
             return True
         wait_s = limiter.wait_s(now)
@@ -217,7 +240,10 @@ def _is_celery_payload(payload_version: str) -> bool:
 
 
 def _task_headers(payload_version: str, payload: Value) -> dict[str, Any] | None:
-    """Return the headers of a call of a Celery task. An announcement is none: nothing may hold it up."""
+    """Return the headers of a Celery task's message, or None for any other payload.
+
+    That includes our internal tasks, which have the field `end`, because nothing may hold them up.
+    """
     if not _is_celery_payload(payload_version) or not isinstance(payload, dict) or "end" in payload:
         return None
     headers = payload.get("headers")

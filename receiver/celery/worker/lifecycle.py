@@ -1,4 +1,11 @@
-"""Let `receiver work` follow the settings of Celery's worker, and send its signals."""
+"""Make `receiver work` look like Celery's worker: apply its settings, send its signals, and run its bootsteps.
+
+Orbit's runner, and not Celery, fetches and runs the tasks. The command creates a `Worker` if the application has a
+Celery app, awaits `check_start`, and then runs the tasks inside `serving`. The *drain* is its graceful shutdown, which
+Celery calls a warm shutdown.
+
+In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`.
+"""
 
 from __future__ import annotations
 
@@ -110,6 +117,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return BeatRunner(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
 
     def _set_up_pool(self, *, solo: bool, concurrency_option: int | None) -> None:
+        """Give Celery's concurrency and its limits for child processes to Orbit's runner."""
         if solo and not concurrency_option:
             self._app.concurrency = 1
         else:
@@ -140,6 +148,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         }
 
     def on_before_init(self, **options: object) -> None:
+        """Send `celeryd_init`. Celery's constructor calls this."""
         signals.celeryd_init.send(sender=self.hostname, instance=self, conf=self.app.conf, options=options)
 
     def on_init_blueprint(self) -> None:
@@ -161,11 +170,12 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             )
 
     def _redirecting_output(self) -> AbstractContextManager[None]:
-        """As in Celery, an application that sets up its logging alone also decides about its streams."""
+        """Return the context that logs what tasks print. As in Celery, an application with its own logging has none."""
         return nullcontext() if self._has_own_logging else printing.redirected(self.app.conf)
 
     @contextmanager
     def _in_child(self, slot: int) -> Iterator[None]:
+        """The context in which each child process runs its tasks."""
         with children.as_pool_process(self.app, self.hostname, slot), self._redirecting_output():
             yield
 
@@ -203,7 +213,8 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         app = self._app
         count_waiting = partial(counting.count_in_worker, app, settings)
         node = ControlNode(self.consumer, registrar_for(app).gate.active, count_waiting)
-        # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
+        # The command `shutdown` only starts the drain. If it counted as a first signal, the SIGTERM that a supervisor
+        # sends next would cut the drain short.
         listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
         return listener.listening()
 
@@ -228,7 +239,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
 
 async def _send_signal(signal: Any, **signal_arguments: object) -> None:
-    """A receiver may block, and may use Django's ORM."""
+    """Send a Celery signal in a thread, because its receivers may block, and may use Django's ORM."""
     if signal.receivers:
         await asyncio.to_thread(fresh_connections()(signal.send), **signal_arguments)
 

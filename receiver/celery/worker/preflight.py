@@ -1,4 +1,4 @@
-"""What a worker checks at its start: Celery's version, and with our result backend its tables and the other workers."""
+"""The checks before a worker with Celery tasks starts: Celery's version, and whether other workers are compatible."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from receiver.celery.sending.unsupported import NotOffered
 from receiver.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
+"""The tables that must exist for our result backend."""
 _MAX_WORKERS_NAMED: Final = 10
 NEWEST_TESTED: Final = (5, 7)
 """The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names
@@ -25,7 +26,7 @@ _log: Final = get_logger(__name__)
 
 
 def warn_if_untested() -> None:
-    """Log a warning for a newer series. A patch release of a tested series gets none."""
+    """Log a warning if Celery's minor version is newer than the tested ones. A patch release gets none."""
     if celery_package.VERSION[:2] > NEWEST_TESTED:
         tested = ".".join(map(str, NEWEST_TESTED))
         todo = f"upgrade result-inbox, or install 'celery=={tested}.*'"
@@ -33,10 +34,13 @@ def warn_if_untested() -> None:
 
 
 async def check_peers(celery: Any) -> None:
-    """Raise StartRefused beside a worker of 0.6.0, which would acknowledge the ends that have no result.
+    """Ask the other workers which release and result backend they have. Only a worker with ours calls this.
+
+    Raise StartRefused if one has release 0.6.0. It would acknowledge the events of tasks that have ended without a
+    result, such as by an operator's decision, and Celery would never learn of these.
 
     Workers with another backend only cause a warning. Each rolling deploy that changes the backend has them, and could
-    never end if the new workers refused to start. After a cancellation, the question runs on in its thread.
+    never end if the new workers refused to start. After a cancellation, the query runs on in its thread.
     """
     if not celery.conf.worker_enable_remote_control:
         return

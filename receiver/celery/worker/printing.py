@@ -1,7 +1,7 @@
-"""Give what a task prints to the logger `celery.redirected`, as `worker_redirect_stdouts` asks.
+"""Redirect what a Celery task prints to the logger `celery.redirected`, as `worker_redirect_stdouts` asks.
 
-Celery replaces both streams for the whole process. Here, only a task's own text is redirected, so the worker's lines
-and its closing line go where they always go, and the streams keep their `buffer` and `fileno`.
+Celery replaces both streams for the whole process. Here, only a task's own text is redirected. So the worker's own
+output goes where it always goes, and the streams keep their `buffer` and `fileno`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def _replacing_stream(name: str, proxy: Any) -> Iterator[None]:
 
 
 class _RedirectingStream:
-    """Stands for a standard stream."""
+    """Wraps stdout or stderr. A task's text goes to Celery's `LoggingProxy`, and all else to the real stream."""
 
     def __init__(self, stream: TextIO, proxy: Any) -> None:
         self._stream, self._proxy = stream, proxy
@@ -68,12 +68,15 @@ class _RedirectingStream:
             self.write(line)
 
     def isatty(self) -> bool:
-        """Say no to a task, so that it puts no colours and no progress bars into the log."""
+        """Return False to a task, so that it puts no colours and no progress bars into the log."""
         return not _is_from_task() and self._stream.isatty()
 
 
 def _is_from_task() -> bool:
-    """What a log handler writes is a record already. It would be logged twice, or without end."""
+    """Whether a task is writing, other than through a log handler.
+
+    What a handler writes is a log record already. It would be logged twice, or without end.
+    """
     if not current_task:
         return False
     frame = inspect.currentframe()

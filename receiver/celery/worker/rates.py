@@ -1,10 +1,13 @@
-"""Celery's `rate_limit`: a worker starts the tasks of one name at least an interval apart. No clock, no I/O.
+"""Celery's `rate_limit`: decide when a worker may start the next task of one name. No clock, and no I/O.
 
-Celery's worker keeps early tasks in its memory. Here, an early task goes back to Orbit until its turn, so that it needs
-no slot. It does not come back exactly on time, and perhaps to another worker, so the interval is checked again then.
+Starts are at least an interval apart. Celery's worker keeps tasks that are too early in its memory. Here, `gate` sends
+such a task back to Orbit with a delay, so that it takes up none of the worker's capacity. The time at which it is to
+come back is its *turn*, and the tasks that have been given turns form the *backlog*. A task does not come back exactly
+on time, and perhaps to another worker, so the interval is checked again then.
 
-Nobody tells a worker that the tasks in its line are cancelled, revoked or taken by another one. So a line only counts
-while its tasks come back: a start that stays unused ends it, and a task that has a turn in it renews it.
+Nobody tells a worker that the tasks in its backlog were cancelled, revoked or taken by another worker. So a backlog
+only counts while its tasks come back. It is dropped when a possible start stays unused, and restored when a task with a
+turn in it arrives after all.
 """
 
 from __future__ import annotations
@@ -16,18 +19,20 @@ from typing import Final
 from kombu.utils.functional import LRUCache
 
 ROUND_TRIP_S: Final = 1.0
-"""Orbit cannot bring a task back sooner than this, nor more exactly."""
+"""Orbit cannot deliver a postponed task sooner than this, nor more exactly."""
 _MAX_REMEMBERED_TASKS: Final = 100_000
-"""The tasks of one name that can renew their line."""
+"""For how many postponed tasks of one name a limiter remembers which backlog they are in."""
 
 
 @dataclass(slots=True)
 class _Backlog:
+    """The postponed tasks, of which only the first free turn after them is known."""
+
     next_turn: float = -math.inf
 
 
 class RateLimiter:
-    """The starts and turns of one task's name in one worker."""
+    """The rate limit of one task name in one worker. `now` is always a monotonic time in seconds."""
 
     def __init__(self, interval_s: float) -> None:
         self.interval_s = interval_s
@@ -36,12 +41,12 @@ class RateLimiter:
         self._backlog_by_task: dict[str, _Backlog] = LRUCache(_MAX_REMEMBERED_TASKS)
 
     def arrive(self, task_id: str, now: float) -> bool:
-        """Note a task that wants to start, and return whether it had a turn here."""
+        """Note a task that wants to start, and return whether this limiter had given it a turn."""
         if now >= self._next_start + ROUND_TRIP_S:
             self._backlog = _Backlog()
         task_backlog = self._backlog_by_task.pop(task_id, None)
         if task_backlog and task_backlog.next_turn > self._backlog.next_turn:
-            self._backlog = task_backlog  # only some of its tasks are gone, or all slots were busy
+            self._backlog = task_backlog  # only some of its tasks are gone, or the worker was busy
         return task_backlog is not None
 
     def has_backlog(self, now: float) -> bool:
@@ -59,9 +64,10 @@ class RateLimiter:
         return wait_s
 
     def postpone(self, task_id: str, now: float, *, is_new: bool) -> float:
-        """Return the seconds until an early task shall come back. As a rule, it gets the turn at the end of the line.
+        """Return the seconds until an early task shall come back. As a rule, it gets the turn after the whole backlog.
 
-        A new task joins no long line yet. It comes back when the next start has shown whether that line still exists.
+        A task in its first attempt (`is_new`) gets no turn in a long backlog yet. It comes back when the next start has
+        shown whether that backlog still exists.
         """
         turn = max(now, self._next_start, self._backlog.next_turn)
         recheck_s = self.wait_s(now) + ROUND_TRIP_S

@@ -1,4 +1,12 @@
-"""Give an App a handler for each task of its Celery app, and the functions for their results."""
+"""Register the tasks of a Celery app with our `App`, so that `receiver work` runs them and processes their results.
+
+Each task gets two kinds of function. A *handler* runs its messages in the worker; see `running.handlers`. A *result
+function* runs in the transaction that stores its result. Ours calls the application's `on_failure`, and sends an
+*announcement* if Celery's tracer has not seen the outcome: an internal task that runs Celery's hooks and signals.
+
+Most messages go to the handler that has their task's name. Each queue also has shared handlers: for messages that were
+sent to it instead of their task's usual queue, for large messages, and for announcements.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +59,7 @@ _FAILURE_STATES: Final = frozenset(STATES) - {"SUCCEEDED"}
 
 
 class TaskRegistrar:
-    """The Celery tasks of an App. Raises SettingsError."""
+    """Registers the Celery tasks of an App. Raises SettingsError."""
 
     def __init__(self, app: App) -> None:
         self._app, self._celery = app, app.celery
@@ -84,7 +92,7 @@ class TaskRegistrar:
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
-        """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
+        """Register the tasks, queues and result functions that are new since the last call. Raises SettingsError."""
         celery = self._celery
         try:
             for name in sorted(celery.tasks.keys() - self._task_names):
@@ -119,7 +127,7 @@ class TaskRegistrar:
             self._add_handler(function, name, version, queue)
 
     def _add_handler(self, function: bodies.Handler, name: str, version: str, queue: str | None) -> None:
-        """The same function also runs encrypted messages."""
+        """Register a handler, and once more for each encryption key, so that it also runs encrypted messages."""
         handler = register(function, name, version, PAYLOAD_VERSION)
         self._app.add_handler(handler, queue)
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
@@ -142,6 +150,7 @@ class TaskRegistrar:
                 self._app.add_body(handler_name, versions, UserFunction(self._handlers.run_body))
 
     def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
+        """Register a function that the application has decorated with `on_success` or `on_failure`."""
         if not is_for_success:
             self._failure_functions.on(name_of(task.name))(function)
         elif is_exactly_once(task):
@@ -151,19 +160,20 @@ class TaskRegistrar:
             self._handlers.keeps_value.add(task.name)
 
     async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
+        """Handle a result that is no success: announce it if Celery does not know of it, and call `on_failure`."""
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
-        # Celery has learnt of such a failure when the task came to need its review.
+        # Celery has already learnt of such a failure, when the task entered NEEDS_REVIEW.
         is_resolved_by_operator = event.state == "FAILED" and not (event.attempt_id or event.decision)
         has_backend = self._handlers.has_our_backend(task)
-        # Without an attempt, a code is a person's own choice.
+        # Without an attempt, the error code is an operator's own choice, so it does not show what Celery knows.
         is_cancelled_by_operator = event.state == "CANCELLED" and not event.attempt_id and has_backend
         if is_cancelled_by_operator or (event.error_code not in CODES_KNOWN_TO_CELERY and not is_resolved_by_operator):
             await announcing.send_announcement(tx, event, task, has_backend=has_backend)
         await self._failure_functions(tx, event)
 
     async def _on_resolved_as_success(self, task: Any, tx: Transaction, event: Event) -> None:
-        """A person has decided that a task has succeeded, so its chain goes on with the value that they have given."""
+        """Handle an operator's decision that a task has succeeded. Its chain goes on with the value that they gave."""
         from receiver.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
 
         if self._handlers.has_our_backend(task):
@@ -172,7 +182,9 @@ class TaskRegistrar:
             await running.run(function, transaction.call_of(tx), [event])
 
     async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
+        """Pass the result of a shared handler to the result functions of the task that its label names."""
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 
 registrar_for: Final = cache(TaskRegistrar)
+"""Returns the one registrar of an App."""

@@ -1,12 +1,14 @@
-"""What `receiver work --beat` stores. A `scope` has `consumer_name` and `queue_id`.
+"""The tables and SQL of `receiver work --beat`, with which the workers elect a leader that runs Celery's scheduler.
 
-The lease is unused, held, or vacant because it has run out or was given up. A worker can take it unless it is held, and
-`receiver dismiss` makes a vacant one unused. An entry is current, or removed once the scheduler no longer has it. A
-removed entry is remembered for a time, in case it comes back, and is then deleted.
+A `scope` is a mapping with `consumer_name` and `queue_id`, which select the rows of one receiver.
 
-A run locks its tasks' rows, then its entry, and last the lease, so the application's code never holds up a renewal.
-With django-celery-beat, the row of its own table comes first.
+The leader's lease is unused, held, or vacant because it has expired or was released. A worker can acquire it unless it
+is held, and `receiver dismiss` makes a vacant one unused. An entry of the schedule is current, or removed once the
+scheduler no longer has it. A removed entry is kept for a time, in case it comes back, and is then deleted.
 
-lease     who runs Celery's scheduler, in `receiver_state`
+The transaction of a run locks its tasks' rows, then its entry, and last the lease, so the application's code never
+holds up a renewal. With django-celery-beat, the row of that library's own table comes first.
+
+lease     the leader's lease, in `receiver_state`
 entries   the rows of `receiver_beat`
 """

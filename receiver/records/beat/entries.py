@@ -1,4 +1,9 @@
-"""The rows of `receiver_beat`. None has an entry's arguments, which may be secrets."""
+"""Read and write the table `receiver_beat`, which has one row for each entry of Celery's beat schedule.
+
+The scheduler of `receiver work --beat` writes the rows, and `receiver status` and the dashboard read them with
+`read_entries`. No row has an entry's arguments, because they may be secrets. A `scope` has the `consumer_name` and
+`queue_id` of one receiver.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -23,7 +28,8 @@ if TYPE_CHECKING:
 MAX_ENTRIES: Final = 1000
 
 _OBSTACLE_PREFIX: Final = "the entry "
-"""Begins an `error` that lasts as long as its cause. Any other is the class of the exception of the last run."""
+"""The column `error` has two kinds of text. One with this prefix says why the entry cannot run, and is cleared once
+it can. Any other is the class of the exception with which the last run could not be sent."""
 LOCKED_ERROR: Final = f"{_OBSTACLE_PREFIX}is locked by another transaction"
 
 _MAX_TEXT_LENGTH: Final = 255
@@ -53,17 +59,17 @@ _DELETE: Final = f"DELETE FROM receiver_beat WHERE {_SCOPE} AND {_IS_EXPIRED} LI
 
 
 class BeatWriter(Protocol):
-    """An open transaction. Its methods raise the errors of its driver, or of Django."""
+    """An open, blocking transaction of the scheduler. Its methods raise the errors of its driver, or of Django."""
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """Execute a statement with parameters such as `%(name)s`, and return its rows."""
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Execute `before`, and then the INSERT of a row for the outbox if there is one."""
+        """Execute `companion_writes`, and then insert a task's `row` into the outbox if there is one."""
 
 
 class EntryRow(NamedTuple):
-    """An entry. `last_run_at` is in UTC, without a time zone."""
+    """A row of `receiver_beat`. `last_run_at` is in UTC, without a time zone."""
 
     entry_id: str
     name: str
@@ -88,12 +94,12 @@ class BeatEntry(NamedTuple):
 
 
 def entry_id_of(name: str) -> str:
-    """Return the key of an entry, whose name can have any length."""
+    """Return the id of the entry with this name. It is a digest, because a name can have any length."""
     return hashlib.sha256(str(name).encode(errors="backslashreplace")).hexdigest()
 
 
 def display_name(name: str) -> str:
-    """Return a name without arguments. Unless it gets a name, `add_periodic_task` uses the text of the whole call."""
+    """Return an entry's name without arguments. By default, `add_periodic_task` uses the text of the whole call."""
     return _fit_column(_CALL_ARGUMENTS.sub("(...)", str(name)))
 
 
@@ -126,7 +132,7 @@ async def read_entries(transaction: Transaction, scope: Mapping[str, str], most:
 
 
 def read_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> dict[str, EntryRow]:
-    """Return the rows by their ids, with those that were removed less than `remember_s` ago."""
+    """Return the rows by their ids, including those that were removed less than `keep_removed_s` ago."""
     rows = writer.execute(_READ_ROWS, {**scope, "remember_s": keep_removed_s})
     return {row[0]: EntryRow(*row) for row in rows}
 
@@ -150,7 +156,10 @@ def set_error(writer: BeatWriter, scope: Mapping[str, str], name: str, error: st
 def replace_all(
     writer: BeatWriter, scope: Mapping[str, str], stored: Mapping[str, EntryRow], current: Iterable[EntryRow]
 ) -> None:
-    """Make the table have the `wanted` rows, and mark all others as removed. A run's error is kept."""
+    """Update the table from the `stored` rows to the `current` ones, and mark all others as removed.
+
+    The error of an entry's last run is kept.
+    """
     remaining = dict(stored)
     for row in current:
         old_row = remaining.pop(row.entry_id, None)
@@ -166,7 +175,7 @@ def replace_all(
 
 
 def delete_expired_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> None:
-    """Delete rows that were removed `remember_s` ago, if the account may. Otherwise, they stay unused."""
+    """Delete the rows that were removed over `keep_removed_s` ago. Without the DELETE privilege, they stay unused."""
     try:
         writer.execute(_DELETE, {**scope, "remember_s": keep_removed_s})
     except pymysql.OperationalError as error:

@@ -1,7 +1,10 @@
-"""Who runs Celery's scheduler: the value `beat` in `receiver_state`.
+"""The lease with which the workers of `receiver work --beat` elect the leader that runs Celery's scheduler.
 
-The lease lasts for `LEASE_S` from the row's `updated_at`, by the database's clock. Taking, renewing, checking and
-giving it up each lock its row, so they happen one after the other.
+It is the row named `beat` in the key-value table `receiver_state`. One term as the leader is called a *turn*, and has a
+random token. A `scope` has the `consumer_name` and `queue_id` of one receiver.
+
+The lease lasts for `LEASE_S` from the row's `updated_at`, by the database's clock. Acquiring, renewing, checking and
+releasing it each lock its row, so they happen one after the other.
 """
 
 from __future__ import annotations
@@ -38,17 +41,17 @@ _LOCK: Final = (
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The value of the lease's row: the worker that is in charge, or was last."""
+    """The JSON value of the lease's row: the worker that is the leader, or was last."""
 
     token: str
-    """Names one turn. It is empty once the worker has given its turn up."""
+    """The id of the turn. It is empty once the worker has released the lease."""
     worker: str
     scheduler: str
     """The class, as the setting `beat_scheduler` names it."""
     since: datetime
     """When the turn began."""
     failure: str | None = None
-    """Why the last turn that was given up has failed. It stays until a scheduler works again, and has no secret."""
+    """Why the last released turn has failed. It stays until a scheduler works again, and contains no secret."""
 
 
 class Lease(NamedTuple):
@@ -65,19 +68,19 @@ class Lease(NamedTuple):
 
     @property
     def is_held(self) -> bool:
-        """Whether a worker is in charge."""
+        """Whether a worker is the leader now."""
         return self.now < self.until
 
 
 class Candidate(NamedTuple):
-    """The names of a worker, and of its scheduler's class."""
+    """A worker that wants to be the leader: its name, and that of its scheduler's class."""
 
     worker: str
     scheduler: str
 
 
 def parse_lease(value: str, renewed_at: datetime, now: datetime) -> Lease:
-    """Return the lease that a row of `receiver_state` has."""
+    """Return the lease for a row of `receiver_state`."""
     return Lease(msgspec.json.decode(value, type=Holder), renewed_at.replace(tzinfo=UTC), now.replace(tzinfo=UTC))
 
 
@@ -88,12 +91,12 @@ async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Leas
 
 
 def is_available(lease: Lease | None, token: str) -> bool:
-    """Whether the turn with this token may begin. It has the lease already if its COMMIT has got no answer."""
+    """Whether the turn with this token may begin. It can hold the lease already, if its COMMIT got no answer."""
     return lease is None or not lease.is_held or compare_digest(lease.holder.token, token)
 
 
 async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
-    """Begin a turn, unless another worker is in charge. Return whether it has begun."""
+    """Begin a turn, unless another worker holds the lease. Return whether it has begun."""
     value = await state.setdefault(transaction, scope, LEASE_NAME, "")
     ((renewed_at, now),) = await transaction.fetch(_READ_TIMES, {**scope, "name": LEASE_NAME})
     previous = parse_lease(value, renewed_at, now) if value else None
@@ -105,7 +108,10 @@ async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: 
 
 
 async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: str, has_caught_up: bool) -> bool:
-    """Extend a turn, and return whether it still has the lease. If its scheduler `works`, forget an earlier failure."""
+    """Extend a turn, and return whether it still has the lease.
+
+    `has_caught_up` says that its scheduler has sent all due runs at least once, which clears an earlier failure.
+    """
     holder = _holder_with_token(await state.read(transaction, scope, LEASE_NAME, lock=True), token)
     if holder is not None:
         await _write_holder(transaction, scope, replace(holder, failure=None) if has_caught_up else holder)
@@ -113,7 +119,7 @@ async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: st
 
 
 async def release(transaction: Transaction, *, scope: Mapping[str, str], token: str, failure: str | None) -> None:
-    """End a turn, so that another worker need not wait for the end of its lease."""
+    """End a turn, so that another worker need not wait until its lease expires."""
     if holder := _holder_with_token(await state.read(transaction, scope, LEASE_NAME, lock=True), token):
         await _write_holder(transaction, scope, replace(holder, token="", failure=failure or holder.failure))
 
@@ -121,7 +127,8 @@ async def release(transaction: Transaction, *, scope: Mapping[str, str], token: 
 def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> bool:
     """Return whether a turn has the lease. If so, it keeps it until the end of the writer's transaction.
 
-    Time does not matter here: until another worker has replaced the token, none has read the state.
+    It does not matter here whether the lease has expired. Until another worker has replaced the token, none has read
+    the scheduler's state.
     """
     rows = writer.execute(_LOCK, {**scope, "name": LEASE_NAME})
     return _holder_with_token(rows[0][0] if rows else None, token) is not None

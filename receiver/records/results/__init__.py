@@ -1,9 +1,10 @@
-"""The table `receiver_results`: the states, groups and large values of Celery's result backend.
+"""The table `receiver_results`, in which our Celery result backend keeps task states, groups and large values.
 
-A row is visible until `expires_at`, and pruning looks at it from `due_at` on. Its `state` is Celery's, and each write
-says which states it may replace. An end locks its rows before any join. Pruning skips locked rows.
+A row is visible to readers until `expires_at`, and pruning examines it from `due_at` on. Its `state` is Celery's, and
+each write says which states it may replace. The transaction that stores a task's outcome locks these rows before any
+row of `receiver_joins`. Pruning skips locked rows.
 
-rows         the forms of the rows, and the statements with which the backend and a task's end use them
-awaited      the row that says that a reader waits for a value
-statements   those of the receiver, which senders do not import
+rows         the formats of the rows, and the statements with which the backend and a task's outcome use them
+awaited      the row which says that a caller of `get()` waits for a value
+statements   the statements that only the receiver runs, and which senders do not import
 """

@@ -1,6 +1,9 @@
-"""The row with which a reader says that it waits for a task's value. No I/O, and no Celery.
+"""The SQL for a hint row in `receiver_results`, which says that a caller of `AsyncResult.get()` waits for a task.
 
-It has no content and is only a hint. Pruning deletes it like a piece to which nothing refers, as 0.7.0 does too.
+Workers store results in batches if nobody needs them at once. A worker that finds this row does not delay that task's
+result. `receiver.celery.results.waiting` writes it. This module does no I/O, and does not import Celery.
+
+The row has no content. Pruning deletes it like an unreferenced piece of a large value, and so does release 0.7.0.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -14,19 +17,21 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 AWAITED: Final = "awaited"
-"""The value of the column `part`."""
+"""The value of the column `part` that marks such a row."""
 
 # To a reader that has waited for so long, the delay of a batch no longer matters.
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL 60 SECOND)"
 
-# With only the columns of the key, MySQL scans the whole index of a table that it takes for small.
+# The condition on `state` is for the query plan. If a query only uses the columns of the key, MySQL scans the whole
+# index of a table that it takes for small.
 AWAITED_AMONG: Final = (
     f"FROM receiver_results FORCE INDEX (PRIMARY) WHERE result_id IN ($ids) AND part = '{AWAITED}' AND state = ''"
 )
+"""The FROM and WHERE clauses that find the hints for the ids in `$ids`."""
 
 
 def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
-    """Return the INSERT for these stored ids. It locks them in their order, so that two readers cannot deadlock."""
+    """Return the INSERT of hints for these ids. It locks them in sorted order, so that two readers cannot deadlock."""
     values = {f"id_{number}": result_id for number, result_id in enumerate(sorted(result_ids))}
     rows = ", ".join(f"(%({name})s, '{AWAITED}', '', '', {_EXPIRY}, {_EXPIRY})" for name in values)
     insert = (

@@ -1,12 +1,17 @@
-"""The rows of Celery's result backend: their ids, their contents, and the statements for them. No I/O, and no Celery.
+"""The row formats of our Celery result backend (the table `receiver_results`), and the statements for them.
 
-An id has a row for its task's state, or for its group. A content that is too large for a task's result is written in
-*pieces* before the report, and the state only refers to them. So the pieces mean nothing until the end commits.
+This module only builds SQL and parameters. It does no I/O, and does not import Celery.
 
-A chord has its own copy of each member's outcome, because another task can use the member's id before the chord ends.
+The key of a row is Celery's id and a `part`, which says what the row has:
 
-All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these forms,
-so they may only grow.
+- The state of a task, or a saved group.
+- A *piece* of a content that is too large for one row or for a task's result. The state then only has a reference to
+  its pieces. Those of a task's outcome are written first, and mean nothing until the outcome commits.
+- A chord's own *copy* of a member's outcome. It needs one because another task can use the member's id before the chord
+  ends.
+
+All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these
+formats, so they may only be extended.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -28,13 +33,15 @@ GROUP_PART: Final = "group"
 CHORD_COPY_PREFIX: Final = "chord "
 """How the `part` of a chord's copy begins."""
 CHORD_COPY_EXPIRY_S: Final = 3600
-"""A copy expires after this time, but stays for as long as its chord is open."""
+"""A chord's copy expires after this time, but is kept for as long as its chord is open."""
 PIECE_BYTES: Final = 256 * 1024
 UNUSED_PIECES_S: Final = 30 * 24 * 3600
-"""So long do pieces wait for the end that refers to them. A worker may have died before its report."""
+"""How long pieces are kept without a state that refers to them. A worker may have died before it reported the
+outcome."""
 _REPLACED_PIECES_S: Final = 60
-"""Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced.
-The next state cannot delete them itself, because a reader asks for them only after it has read their state."""
+"""How soon pruning examines pieces that commit together with their state. It is soon, because a progress state is
+often replaced. The next state cannot delete them itself, because a reader asks for the pieces only after it has read
+their state."""
 
 _PIECES_REFERENCE: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
@@ -46,7 +53,10 @@ _INSERT: Final = (
 
 
 def _replace_if(condition: str, *columns: str) -> str:
-    """MySQL assigns from left to right, so the columns that the condition reads must come last."""
+    """Return the assignments for ON DUPLICATE KEY UPDATE that replace these columns only if a condition holds.
+
+    MySQL assigns from left to right, so the columns that the condition reads must come last.
+    """
     return ", ".join(f"{name} = IF({condition}, new.{name}, receiver_results.{name})" for name in columns)
 
 
@@ -57,16 +67,19 @@ _INSERT_OUTCOME: Final = _INSERT.format("%(task_id)s, %(ended_at)s")
 _OUTCOME_COLUMNS: Final = ("content", "task_id", "expires_at", "due_at", "ended_at", "state")
 
 WRITE_OUTCOME: Final = _INSERT_OUTCOME + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OUTCOME_COLUMNS)
-"""The results of different tasks arrive in any order, so an earlier end of the same id replaces no later one."""
+"""Writes the state with which a task has ended. Results arrive in any order, so an earlier outcome does not replace
+a later one of the same id, unless it is the first success."""
 WRITE_SECONDHAND_OUTCOME: Final = _INSERT_OUTCOME + _replace_if(
     f"{_NOT_OLDER} AND NOT {_HAS_SUCCESS} OR {_FIRST_SUCCESS}", *_OUTCOME_COLUMNS
 )
+"""The same for a state that does not come from the task's own run. It never replaces a success."""
 
 _ENDED_MEANWHILE: Final = (
     "COALESCE(receiver_results.ended_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND), FALSE)"
     " AND receiver_results.state <> 'RETRY'"
 )
-"""The run that writes was given up, and no end of its own will follow. A retry's successor will have one."""
+"""True if an outcome was stored after the writing run began. That run was then given up, and no outcome of its own
+will replace what it writes. RETRY is excepted, because the next try will have an outcome."""
 # As with Redis, a success is not replaced.
 _WRITE_STATE: Final = _INSERT.format("NULL, NULL") + _replace_if(
     f"NOT ({_HAS_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT ({_ENDED_MEANWHILE})",
@@ -90,7 +103,7 @@ READ_PIECES: Final = (
 
 
 def stored_id(text: object) -> str:
-    """Return an id or a state of Celery as it is stored. An application can choose any text."""
+    """Return an id or a state of Celery as it is stored. Unless it is short, printable ASCII, that is its digest."""
     text = str(text)
     if re.fullmatch(r"[!-~]{1,128}", text):
         return text
@@ -98,14 +111,15 @@ def stored_id(text: object) -> str:
 
 
 def chord_copy_part(chord: str) -> str:
-    """Return the `part` of a chord's copies, for the `stored_id` of its group."""
+    """Return the `part` of a chord's copies. `chord` is the `stored_id` of its group."""
     return CHORD_COPY_PREFIX + _digest(chord)
 
 
 def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[CompanionWrite]]:
-    """Return a short content that refers to pieces, and the statements that write these.
+    """Return a short reference to the pieces of a content, and the statements that write these pieces.
 
-    Their names are partly random. Otherwise, an old state that expires could take along those of an end on its way.
+    Their names are partly random. Otherwise, pruning an expired state with the same content could delete the pieces of
+    an outcome that has not committed yet.
     """
     starts = range(0, len(content), PIECE_BYTES)
     reference = f"pieces {_digest(content)}{secrets.token_hex(4)} {len(starts)}"
@@ -117,7 +131,7 @@ def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S
 
 
 def referenced_parts(content: str) -> list[str]:
-    """Return the values of `part` that a content refers to, in their order. Most contents refer to none."""
+    """Return the `part` of each piece that a content refers to, in order. Most contents refer to none."""
     match = _PIECES_REFERENCE.fullmatch(content)
     return [f"{match[1]} {number:04}" for number in range(int(match[2]))] if match else []
 
@@ -133,7 +147,10 @@ def _digest(content: str) -> str:
 
 
 def write_state(result_id: str, state: str, content: str, expires_s: int, age_s: float | None) -> list[CompanionWrite]:
-    """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
+    """Return the statements for a state that is not part of a task's outcome, such as one from `update_state`.
+
+    `age_s` is how long the task that writes it has been running, or None outside of a task.
+    """
     content, pieces = _split_if_large(result_id, content)
     values = {"id": result_id, "part": TASK_PART, "state": state, "content": content, "expires_s": expires_s}
     return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]

@@ -1,4 +1,8 @@
-"""The statements with which the receiver writes, explains and deletes the rows of the result backend."""
+"""The SQL with which the receiver writes task outcomes to `receiver_results`, reads them for reports, and prunes them.
+
+That is the table of our Celery result backend. `rows` explains its formats, including the pieces of a large value and a
+chord's copies. A row is *due* from its `due_at` on, when pruning either deletes or postpones it.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final
@@ -17,7 +21,7 @@ WRITE_OUTCOMES: Final = {
     False: RepeatedRow(pyformat_sql(WRITE_OUTCOME)),
     True: RepeatedRow(pyformat_sql(WRITE_SECONDHAND_OUTCOME)),
 }
-"""By whether a state is secondhand; see `receiver.flows.outcome.BackendState`."""
+"""The statement by whether a state is `secondhand`, which means that it does not come from the task's own run."""
 FAILED_STEPS: Final = sql(
     "SELECT r.result_id, r.state, "
     + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
@@ -27,8 +31,8 @@ FAILED_STEPS: Final = sql(
     " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
     " WHERE r.result_id IN ($ids) AND r.part = ''"
 )
-"""A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
-written the member's state."""
+"""For each id, its state, and the Celery id, key and error code of the task whose outcome has written that state. A
+chord's member that is a chain has the id of its last step. If an earlier step has failed, this finds that one."""
 
 _TABLE_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
 _WHERE_ROW: Final = "WHERE result_id = $id AND part = $part"
@@ -39,15 +43,18 @@ DUE_PAGE: Final = sql(
     " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
     " ORDER BY due_at, result_id, part LIMIT $most"
 )
+"""The next page of due rows after the cursor `$at`, `$id`, `$part`."""
 LOCK_DUE: Final = sql(
     f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_TABLE_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
+"""Locks those of some rows that are still due, and says whether each has expired."""
 _IS_PROGRESS: Final = f"part = '{TASK_PART}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
     f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_TABLE_BY_KEY} WHERE result_id IN ($ids)"
     f" AND (part IN ('{TASK_PART}', '{GROUP_PART}') OR LEFT(part, {len(CHORD_COPY_PREFIX)}) = '{CHORD_COPY_PREFIX}')"
 )
+"""The rows of some ids that can refer to pieces, and whether each is a state that is not final."""
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_TABLE_BY_KEY} {_WHERE_ROW} FOR UPDATE SKIP LOCKED")
 POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_TABLE_BY_KEY} SET due_at = expires_at {_WHERE_ROW}")
 POSTPONE: Final = sql(
@@ -55,6 +62,6 @@ POSTPONE: Final = sql(
 )
 
 WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
-"""The task whose end has written the state of an id. For a step of a chain that never ran, that is the failed one."""
+"""The Orbit task whose outcome has written the state of an id. For a step that never ran, that is the failed one."""
 
 DELETE: Final = sql(f"DELETE FROM receiver_results {_WHERE_ROW}")

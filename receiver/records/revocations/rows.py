@@ -1,4 +1,7 @@
-"""What a row of `receiver_revocations` names, and the INSERT that senders execute. No I/O."""
+"""The types for a row of `receiver_revocations`, and the INSERT with which a sender revokes a task. No I/O.
+
+A worker looks a task up in that table before it runs it, and drops it if it is revoked.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,9 @@ from datetime import datetime
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 TargetKind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
-"""A termination also has a row of the last two kinds, so that a later revocation neither undoes nor renews it."""
+"""What a target's text is: the idempotency key of an App's task, or a Celery task's id or stamped header.
+`revoke(terminate=True)` also writes a row of one of the last two kinds, so that a later plain revocation neither
+undoes nor renews the termination."""
 
 REVOKED: Final = "REVOKED"
 """The error code of a task that a revocation has kept from running, or has stopped."""
@@ -22,25 +27,25 @@ _MAX_TARGET_LENGTH: Final = 255
 
 
 class Target(NamedTuple):
-    """What a revocation names: the key of an App's task, or Celery's id or stamp."""
+    """Which tasks a revocation applies to."""
 
     kind: TargetKind
     text: str
 
 
 class Revocation(NamedTuple):
-    """With a signal, such as SIGTERM, it also stops a running task."""
+    """When a target was revoked. With a `terminate_signal`, such as SIGTERM, it also stops a running task."""
 
     revoked_at: datetime
     terminate_signal: str | None
 
     def covers(self, sent_at: datetime | None, reach_s: float) -> bool:
-        """Whether a task is meant. One that was sent more than `reach_s` later only uses the same name again."""
+        """Whether this applies to a task. One that was sent over `reach_s` later only reuses the id or the key."""
         return sent_at is None or (sent_at - self.revoked_at).total_seconds() <= reach_s
 
 
 def make_target(kind: TargetKind, text: str) -> Target:
-    """Return a target that fits into its column. Stored rows have this form, so it may never change."""
+    """Return a target that fits into its column. Stored rows have this format, so it may never change."""
     if len(text) > _MAX_TARGET_LENGTH:
         text = hashlib.sha256(text.encode()).hexdigest()
     return Target(kind, text)

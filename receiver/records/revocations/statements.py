@@ -1,4 +1,11 @@
-"""The SQL with which the receiver's own connections use `receiver_revocations`."""
+"""The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
+
+A worker calls `find_revocations` or `find_revocations_and_awaited` before it runs a task. The sender's INSERT is in
+`rows`.
+
+A task that was submitted with `after` is *blocked*: it stays in the outbox until other tasks have ended, which a row of
+`receiver_joins` tracks. Its *release* renews its revocation, with `TRY_LOCK_OF_TASK` and `RENEW`.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from collections.abc import Collection
@@ -12,7 +19,7 @@ from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.awaited import AWAITED, AWAITED_AMONG
 from receiver.records.revocations.rows import Revocation, Target
 
-# The second part adds a row without a kind unless the table is empty.
+# The second SELECT adds a row of NULLs unless the table is empty. So no rows at all mean that nobody revokes tasks.
 _FIND: Final = (
     "(SELECT kind, target, revoked_at, terminate_signal FROM receiver_revocations"
     " WHERE kind IN ($kinds) AND target IN ($targets) AND queue_id IN ('', $queue_id))"
@@ -40,22 +47,29 @@ DELETE: Final = sql("DELETE FROM receiver_revocations WHERE kind = $kind AND tar
 SENT_AT: Final = sql(
     "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
 )
-# A row that is newer than its join's release only uses the same key again.
+# An outbox row that is newer than the release of the join is another task, which only reuses the key.
 BLOCKED_AT: Final = sql(
     "SELECT MIN(blocked_at) FROM receiver_joins WHERE join_id IN ($ids) AND changed_at >= $written_at"
 )
-"""A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
+"""When a released task was first blocked. A release renews the outbox row's `created_at`, without waiting for a
+cancellation that is not committed yet, so that column does not say when the application wrote the task."""
 
 
 async def find_revocations(reader: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
-    """Return at least the revocations of these targets, or None if nobody revokes tasks. Safe to cancel."""
+    """Return the revocations of these targets, and maybe others, or None if the table is empty or missing.
+
+    Safe to cancel.
+    """
     return _parse_revocations(await reader.fetch_if_migrated(FIND, **_find_parameters(targets)))
 
 
 async def find_revocations_and_awaited(
     reader: RowReader, targets: Collection[Target], result_ids: list[str]
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
-    """Like `revocations_of`. The same query finds those of `result_ids` for whose values a reader waits."""
+    """Like `find_revocations`, but also return those of `result_ids` for which a caller of `get()` waits.
+
+    One query finds both; see `receiver.records.results.awaited`.
+    """
     if targets and result_ids:
         try:
             rows = await reader.fetch(FIND_WITH_AWAITED, ids=result_ids, **_find_parameters(targets))
