@@ -47,7 +47,9 @@ def dsn_of_url(setting: object) -> str:
     if socket := options.pop("unix_socket", host if host.startswith("/") else None):
         address = quote(str(Path(socket).absolute()), safe="")
     else:
-        address = f"{f'[{host}]' if ':' in host else host or 'localhost'}:{port or DEFAULT_PORT}"
+        is_ipv6 = ":" in host
+        url_host = f"[{host}]" if is_ipv6 else host or "localhost"
+        address = f"{url_host}:{port or DEFAULT_PORT}"
     options.setdefault("time_zone", time_zone_after(options.pop("init_command", "")))
     if mode := _implied_ssl_mode(url.drivername, options):
         options["ssl_mode"] = mode

@@ -51,9 +51,8 @@ def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
 
 def require_encryption_key(celery: Any) -> None:
     """Raise InvalidConfiguration if the app has encrypted tasks but no key. As the leader, it would skip their runs."""
-    if (
-        encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
-    ) and not configured_keys():
+    needs_key = encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
+    if needs_key and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
 
 
@@ -84,8 +83,8 @@ def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:
         scheduler, sys.modules[_DJANGO_BEAT_MODULE].DatabaseScheduler
     ):
         raise InvalidConfiguration(
-            f"--beat cannot commit the state of {import_path_of(scheduler)} with its tasks; use Celery's default scheduler,"
-            f" django-celery-beat or a subclass of one of them, or {_ALTERNATIVE}"
+            f"--beat cannot commit the state of {import_path_of(scheduler)} with its tasks; use Celery's default"
+            f" scheduler, django-celery-beat or a subclass of one of them, or {_ALTERNATIVE}"
         )
     if not is_django_app_ready():
         raise InvalidConfiguration(f'--beat with django-celery-beat needs "{RECEIVER_APP}" in INSTALLED_APPS')

@@ -79,8 +79,9 @@ def _read_worker_by_entry() -> dict[tuple[str, str], str]:
     if not leaders:
         return {}
     reader: Any = SimpleNamespace(execute=own_connection.fetch)
-    return {
-        (row.entry_id, row.task): leaders
-        for (queue_id,) in own_connection.fetch(RECEIVED_QUEUES.sql().decode(), {})
-        for row in entries.read_rows(reader, {"consumer_name": name, "queue_id": queue_id}, keep_removed_s=0).values()
-    }
+    worker_by_entry = {}
+    for (queue_id,) in own_connection.fetch(RECEIVED_QUEUES.sql().decode(), {}):
+        scope = {"consumer_name": name, "queue_id": queue_id}
+        for row in entries.read_rows(reader, scope, keep_removed_s=0).values():
+            worker_by_entry[row.entry_id, row.task] = leaders
+    return worker_by_entry

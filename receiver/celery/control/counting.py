@@ -57,18 +57,25 @@ def count_waiting_tasks(queue_name: str) -> int:
 
 
 def count_in_worker(app: App, settings: ConsumeSettings, queue_name: str) -> int:
-    """Answer `COMMAND`. This blocks, and raises OrbitError, TimeoutError and kombu's OperationalError."""
+    """Answer `COUNT_COMMAND`. This blocks, and raises OrbitError, TimeoutError and kombu's OperationalError."""
     not_relayed = _count_not_relayed(queue_name, settings.credentials.queue_id)
     due = asyncio.run(_count_in_orbit(settings))
-    # A call can name a queue that this worker has never heard of.
-    kinds = {
-        (handler, version_for_queue(queue_name), PAYLOAD_VERSION) for handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER)
-    }
-    for one, handler_queue in app.queues_by_capability().items():
-        if handler_queue == queue_name:
-            kinds.add((one.handler, one.handler_version, one.payload_version))
-    in_orbit = sum(one.count for one in due.kinds if (one.handler, one.handler_version, one.payload_version) in kinds)
+    queue_kinds = _task_kinds_in_queue(app, queue_name)
+    in_orbit = sum(
+        kind.count for kind in due.kinds if (kind.handler, kind.handler_version, kind.payload_version) in queue_kinds
+    )
     return in_orbit + not_relayed
+
+
+def _task_kinds_in_queue(app: App, queue_name: str) -> set[tuple[str, str, str]]:
+    """Return each handler, handler version and payload version under which Orbit has the tasks of a Celery queue."""
+    # A call can name a queue that this worker does not know. Its task then has one of these shared handlers.
+    shared_handlers = (OTHER_QUEUE_HANDLER, LARGE_HANDLER)
+    kinds = {(handler, version_for_queue(queue_name), PAYLOAD_VERSION) for handler in shared_handlers}
+    for capability, handler_queue in app.queues_by_capability().items():
+        if handler_queue == queue_name:
+            kinds.add((capability.handler, capability.handler_version, capability.payload_version))
+    return kinds
 
 
 def _count_not_relayed(queue_name: str, queue_id: str) -> int:

@@ -49,15 +49,15 @@ def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
 
 
 def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> IncompatibleWorkers:
-    """Read the replies. A worker without any of these tasks belongs to another application. No I/O."""
+    """Return the incompatible workers. One that has none of these `tasks` belongs to another application. No I/O."""
     old, with_other_backend = set(), set()
     for reply in replies:
-        for name, said in reply.items():
-            match said:
-                case list(theirs) if any(one in tasks for one in theirs):
-                    old.add(name)
-                case {"has_backend": False, "tasks": list(theirs)} if any(one in tasks for one in theirs):
-                    with_other_backend.add(name)
+        for worker, answer in reply.items():
+            match answer:
+                case list(worker_tasks) if any(name in tasks for name in worker_tasks):
+                    old.add(worker)
+                case {"has_backend": False, "tasks": list(worker_tasks)} if any(name in tasks for name in worker_tasks):
+                    with_other_backend.add(worker)
     return IncompatibleWorkers(sorted(old), sorted(with_other_backend))
 
 

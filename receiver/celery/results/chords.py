@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from celery import signature, states
 from celery.exceptions import BackendError, ChordError
@@ -51,6 +51,14 @@ _PAGE_SIZE: Final = 1000
 
 _celery_log: Final = get_logger("celery.backends.base")
 """The logger with which Celery's own backends report the failure of a chord. It has no events of ours."""
+
+
+class _MemberRow(NamedTuple):
+    """A row of `SELECT_MEMBERS`. `position` is the member's index in the header, if that is known."""
+
+    id: str
+    position: int | None
+    state: str
 
 
 def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
@@ -91,13 +99,11 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
 
 def _display_name(callback: Mapping[str, Any]) -> str:
-    """Return the name by which people know a callback. That of a chain or a group would tell them nothing."""
-    inner = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
-    return (
-        _display_name(inner[0])
-        if inner is not None and type(inner) in {list, tuple} and inner
-        else str(callback["task"])
-    )
+    """Return the name under which a callback is shown. For a chain or a group, that is the name of its first task."""
+    tasks = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
+    if tasks is not None and type(tasks) in {list, tuple} and tasks:
+        return _display_name(tasks[0])
+    return str(callback["task"])
 
 
 def _shape_of(members: Sequence[Any]) -> list[Any] | None:
@@ -112,8 +118,9 @@ def _shape_of(members: Sequence[Any]) -> list[Any] | None:
 def add_member(celery: Any, group_id: str, task_id: str) -> None:
     """Add a member to a chord before it is sent, in the same transaction. Raises what `writing.write` raises."""
     chord = stored_id(group_id)
-    runs = own_connection.fetch(chords.SELECT_RUN, {"join_id": chord_join_id(chord)})
-    insert = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
+    rows = own_connection.fetch(chords.SELECT_RUN, {"join_id": chord_join_id(chord)})
+    run_number = rows[0][0] if rows else 1  # a chord that is sent again with the same id begins a new run
+    insert = chords.add_member(chord, stored_id(task_id), run_number)
     writing.write_row(None, [insert], transactional=is_transactional(celery, ANNOUNCE_HANDLER))
 
 
@@ -139,30 +146,25 @@ def _send_or_fail_callback(
     backend: Any, chord_fields: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str
 ) -> None:
     """Send the callback of a complete chord, fail that of a failed one, or revoke that of a cancelled one."""
-    members = _read_members(chord_fields["chord"])
+    chord, chord_task_key = chord_fields["chord"], chord_fields["key"]
+    is_complete = key == chord_task_key
+    members = _read_members(chord)
     later_steps = [callback, *(callback.options.get("chain") or ())]
     try:
-        if key == chord_fields["key"]:
-            _send_callback(
-                backend,
-                callback,
-                chord_fields["chord"],
-                [member_id for member_id, state in members if state == SUCCEEDED],
-                chord_fields["shape"],
-            )
-            collector.closed.append(chord_fields["chord"])
-        elif failed := [member_id for member_id, state in members if state == FAILED]:
-            raise _make_chord_error(backend, chord_fields["chord"], failed)
-        elif own_connection.fetch(
-            IS_DISCARDED, {"key": chord_fields["key"]}
-        ):  # otherwise, the chord was repaired meanwhile
+        if is_complete:
+            succeeded = [member.id for member in members if member.state == SUCCEEDED]
+            _send_callback(backend, callback, chord, succeeded, chord_fields["shape"])
+            collector.closed.append(chord)
+        elif failed := [member.id for member in members if member.state == FAILED]:
+            raise _make_chord_error(backend, chord, failed)
+        elif own_connection.fetch(IS_DISCARDED, {"key": chord_task_key}):  # otherwise, it was repaired meanwhile
             _mark_steps_revoked(backend, later_steps)
     except ChordError as error:
-        _celery_log.exception("Chord %r raised: %r", chord_fields["chord"], error)
+        _celery_log.exception("Chord %r raised: %r", chord, error)
         collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         fail_unreached_steps(backend.app, later_steps)
-        if key == chord_fields["key"]:  # no member has failed, so nothing else would tell an operator
+        if is_complete:  # no member has failed, so nothing else would tell an operator
             raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.failure_details(error)) from error
 
 
@@ -175,17 +177,16 @@ def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)
 
 
-def _read_members(chord: str) -> list[tuple[str, str]]:
-    """Return the ids and states of the members, in the order of the header."""
-    rows: list[tuple[Any, ...]] = []
+def _read_members(chord: str) -> list[_MemberRow]:
+    """Return the members of a chord, in the order of its header."""
+    members: list[_MemberRow] = []
     parameters = {"join_id": chord_join_id(chord), "after": "", "most": _PAGE_SIZE}
     while page := own_connection.fetch(chords.SELECT_MEMBERS, parameters):
-        rows += page
+        members += [_MemberRow(*row) for row in page]
         if len(page) < _PAGE_SIZE:
             break
-        parameters["after"] = page[-1][0]
-    rows.sort(key=lambda row: (row[1] is None, row[1] or 0))
-    return [(member, state) for member, _, state in rows]
+        parameters["after"] = members[-1].id
+    return sorted(members, key=lambda member: (member.position is None, member.position or 0))
 
 
 def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], shape: list[Any] | None) -> None:

@@ -60,46 +60,57 @@ def encoded_size(part: object) -> int:
 
 
 def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> PackedOutcome:
-    """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
-    plain_size = sum(len(one.content) for one in collector.states.values())
-    plain_size += sum(len(one.task.payload) for one in collector.sent)
-    if plain_size <= max_bytes and encoded_size((plain := _build_outcome(collector)).end) <= max_bytes:
-        return plain
-    end, before = _build_outcome(
+    """Return the collected outcome in at most `max_bytes`, if that is possible. `headers` are those of its task."""
+    raw_size = sum(len(state.content) for state in collector.states.values())
+    raw_size += sum(len(sent.task.payload) for sent in collector.sent)
+    if raw_size <= max_bytes:
+        unchanged = _build_outcome(collector)
+        if encoded_size(unchanged.end) <= max_bytes:
+            return unchanged
+    outcome, prior_writes = _build_outcome(
         collector,
         max_content_bytes=min(_MAX_INLINE_CONTENT_BYTES, max_bytes // 8),
         max_payload_bytes=_MAX_INLINE_PAYLOAD_BYTES,
     )
-    own = results.stored_id(collector.celery_id)
-    while encoded_size(end) > max_bytes:
-        staying = TaskOutcome(
-            states=[one for one in end.states if one.id == own],
-            members=[one for one in end.members if one.id == own],
-            closed=end.closed,
-            at=end.at,
-        )
-        # A member that ends before its chord is written would make that look lost.
-        has_room_for_chords = encoded_size(staying) + encoded_size(end.chords) + _CARRIER_BYTES <= max_bytes
-        staying.chords = end.chords if has_room_for_chords else []
-        moving = [
-            *(one for one in end.states if one.id != own),
-            *(one for one in end.members if one.id != own),
-            *([] if has_room_for_chords else end.chords),
-            *end.steps,
-        ]
-        parts = list(_split_into_parts(moving, end))
-        if has_room_for_chords or not end.chords:
-            carriers = [writing.build_rows(make_carrier_task(part, headers), by_reference=True) for part in parts]
-            first = carriers
-        else:
-            carriers = _chain_carriers(parts, headers)
-            first = carriers[:1]
-        staying.steps = [step_from_row(row) for row, _ in first]
-        if encoded_size(staying) >= encoded_size(end):
-            break  # a task that carries it is no smaller
-        before += [writes for _, writes in carriers]
-        end = staying
-    return PackedOutcome(end, before)
+    own_id = results.stored_id(collector.celery_id)
+    while encoded_size(outcome) > max_bytes:
+        smaller, carriers = _move_into_carriers(outcome, own_id, headers, max_bytes)
+        if encoded_size(smaller) >= encoded_size(outcome):
+            break  # the carriers are no smaller than what they carry
+        prior_writes += [writes for _, writes in carriers]
+        outcome = smaller
+    return PackedOutcome(outcome, prior_writes)
+
+
+def _move_into_carriers(
+    outcome: TaskOutcome, own_id: str, headers: Mapping[str, Any], max_bytes: int
+) -> tuple[TaskOutcome, list[OutboxRows]]:
+    """Move all but the task's own state and chord report into carriers. Return the rest, and the carriers' rows."""
+    staying = TaskOutcome(
+        states=[state for state in outcome.states if state.id == own_id],
+        members=[member for member in outcome.members if member.id == own_id],
+        closed=outcome.closed,
+        at=outcome.at,
+    )
+    # A member that ends before its chord is written would make that chord look lost. So new chords stay here if they
+    # fit. Otherwise, they go before the steps, and the carriers run one after the other.
+    has_room_for_chords = encoded_size(staying) + encoded_size(outcome.chords) + _CARRIER_BYTES <= max_bytes
+    staying.chords = outcome.chords if has_room_for_chords else []
+    moving = [
+        *(state for state in outcome.states if state.id != own_id),
+        *(member for member in outcome.members if member.id != own_id),
+        *([] if has_room_for_chords else outcome.chords),
+        *outcome.steps,
+    ]
+    parts = list(_split_into_parts(moving, outcome))
+    if has_room_for_chords or not outcome.chords:
+        carriers = [writing.build_rows(make_carrier_task(part, headers), by_reference=True) for part in parts]
+        sent_first = carriers
+    else:
+        carriers = _chain_carriers(parts, headers)
+        sent_first = carriers[:1]
+    staying.steps = [step_from_row(row) for row, _ in sent_first]
+    return staying, carriers
 
 
 def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:

@@ -92,9 +92,8 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
 
     @wraps(function)
     def call(*args: object, **kwargs: object) -> object:
-        is_applied = (
-            awaiting.EAGER_TASK_NAME.get() == name
-        )  # as in a worker, a direct call of another task gets no `tx`
+        # As in a worker, a direct call of another task gets no `tx`.
+        is_applied = awaiting.EAGER_TASK_NAME.get() == name
         if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
             return function(*args, **kwargs)
         from receiver.celery.exactly_once import eager_transaction  # it needs SQLAlchemy

@@ -65,18 +65,16 @@ class TaskExecution(TracedRun):
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
         # Without details, the task's history would show this requeue as a pause for a deploy.
-        raise Withdrawn(
-            REQUEUED, failures.failure_details(Reject("it was sent without its concurrency key", requeue=True))
-        )
+        reason = Reject("it was sent without its concurrency key", requeue=True)
+        raise Withdrawn(REQUEUED, failures.failure_details(reason))
 
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        args = errbacks.restore_arguments(
-            task, self._request_dict, request.args
-        )  # a deploy can have removed exactly_once
+        # An errback can have been sent as a task for its exactly_once, which a deploy has removed since.
+        args = errbacks.restore_arguments(task, self._request_dict, request.args)
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)
         tracking_steps = partial(self._tracking_steps, key, context.task_id)
@@ -105,7 +103,7 @@ class TaskExecution(TracedRun):
             raise WorkerFailure(
                 "TIME_LIMIT_EXCEEDED", self._should_requeue, failures.failure_details(exceeded)
             ) from None
-        if not info:
+        if not info:  # the tracer only returns a TraceInfo if the task has raised an exception
             request.on_success((False, value_repr, runtime))
             return value
         with tracking_steps():
@@ -114,15 +112,17 @@ class TaskExecution(TracedRun):
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
-        # `value` is Celery's ExceptionInfo now, and `internal` says that the exception was raised outside of the task's
-        # function. A hook that raises after a failure has changed nothing about the work, unless it has sent a retry.
-        own_error = receipts.error_of_function() if info.state == states.FAILURE and not successors else None
-        if own_error is not None and value.internal and (not self._stores_result or self._has_outcome()):
-            raise self._translate_failure(states.FAILURE, own_error)
-        if info.state == states.FAILURE and value.internal and collecting.collector_if_task_ended() is None:
-            if successors:  # they go on with the work, so an operator's retry would double it
-                raise Withdrawn(RETRIED, failures.failure_details(info.retval))
-            raise info.retval  # it comes from elsewhere, such as the result backend, so the work may be done
+        # `value` is Celery's ExceptionInfo now. It is `internal` if the exception has come from outside of the task's
+        # function, as from a hook or the result backend.
+        if info.state == states.FAILURE and value.internal:
+            # A hook that raises after a failure has changed nothing about the work, unless it has sent a retry.
+            own_error = None if successors else receipts.error_of_function()
+            if own_error is not None and (not self._stores_result or self._has_outcome()):
+                raise self._translate_failure(states.FAILURE, own_error)
+            if collecting.collector_if_task_ended() is None:
+                if successors:  # they go on with the work, so an operator's retry would double it
+                    raise Withdrawn(RETRIED, failures.failure_details(info.retval))
+                raise info.retval  # the work may be done, so an operator must decide
         with tracking_steps():
             failure = self._translate_failure(info.state, info.retval)
         raise failure
@@ -137,9 +137,8 @@ class TaskExecution(TracedRun):
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
         if state == states.RETRY:
-            return Withdrawn(
-                RETRIED, failures.failure_details(error.exc if isinstance(error.exc, Exception) else error)
-            )
+            cause = error.exc if isinstance(error.exc, Exception) else error
+            return Withdrawn(RETRIED, failures.failure_details(cause))
         failure = DeclaredFailure(error, retryable=self._should_requeue)
         failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():

@@ -79,9 +79,8 @@ class Handlers:
             execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()
             execution.require_concurrency_key(context)
-            if (
-                find_exactly_once_task(self._celery, message) is not None
-            ):  # only now, because a run checks the content type
+            # Only now, because TaskExecution has checked that the content type is accepted.
+            if find_exactly_once_task(self._celery, message) is not None:
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
             return value if keeps_value else _json_copy_if_it_fits(task, value)

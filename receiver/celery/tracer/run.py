@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import VERSION, signals
@@ -35,9 +35,6 @@ from receiver.celery.messages.conversion import Message, to_kombu_message
 from receiver.celery.tracer import aio_pool
 from receiver.celery.tracer.receipts import FailureNotingTraceInfo, enforce_attempt_stops
 from receiver.celery.tracer.task_proxy import TaskProxy
-
-if TYPE_CHECKING:
-    pass
 
 RETRIED: Final = "CELERY_RETRY"
 IGNORED: Final = "CELERY_IGNORED"
@@ -159,9 +156,10 @@ class TracedRun:
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own."""
         task = TaskProxy(self._task, function)
-        trace.build_tracer(
+        tracer = trace.build_tracer(
             task.name, task, hostname=TracedRun.hostname, app=task.app, eager=eager, propagate=propagate
-        )(*self._tracer_arguments)
+        )
+        tracer(*self._tracer_arguments)
 
 
 def parse_time_limit(limit: float | str | None) -> float | None:

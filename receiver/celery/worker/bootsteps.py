@@ -62,7 +62,8 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
         """Start the steps, which can block. One that fails only stops those that require it, so a probe still runs."""
         failed: set[Any] = set()
         for step in self.order:
-            if not failed.isdisjoint(step.requires) or (step in parent.steps and not _try_start(step, parent)):
+            requires_failed_step = not failed.isdisjoint(step.requires)
+            if requires_failed_step or (step in parent.steps and not _try_start(step, parent)):
                 failed.add(type(step))
         parent.steps[:] = [step for step in parent.steps if type(step) not in failed]
         self.state, self.started = bootsteps.RUN, len(parent.steps)  # or Celery would stop none of them

@@ -206,12 +206,15 @@ class CeleryGate(AppGate):
             call.terminate(signal.Signals.__members__.get(signal_name, signal.SIGTERM))
 
     def _is_late_revocation_notice(self, task: AssignedTask) -> bool:
-        """Whether this is the notice of a revocation that came too late. Such tasks keep their states, as in Celery."""
+        """Whether this is the internal task that stores the state REVOKED, and all its tasks are already running here.
+
+        The revocation came too late for them, so they keep their states, as in Celery.
+        """
         if not _is_celery_payload(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
             return False
-        ids = task.payload.get(revoking.NOTICE_IDS_FIELD) if isinstance(task.payload, dict) else None
-        running = [one.celery_id for one in self._running.values()]
-        return isinstance(ids, list) and all(one in running for one in ids)
+        revoked_ids = task.payload.get(revoking.NOTICE_IDS_FIELD) if isinstance(task.payload, dict) else None
+        running_ids = [running.celery_id for running in self._running.values()]
+        return isinstance(revoked_ids, list) and all(celery_id in running_ids for celery_id in revoked_ids)
 
     def _rate_limiter_for(self, task: AssignedTask) -> RateLimiter | None:
         """Return the limiter for a task, or None. The limit is read each time, because remote control can change it."""

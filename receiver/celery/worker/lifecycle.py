@@ -276,6 +276,11 @@ def _check_time_limits(celery: Any) -> None:
             raise InvalidConfiguration(f"Celery's {name} must be a number of seconds") from None
 
 
+def _has_other_backend(celery: Any) -> bool:
+    """Whether an app stores results, but not with our result backend."""
+    return not (backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend))
+
+
 def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) -> Iterator[tuple[str, str]]:
     """Yield each setting that has no effect here, with what to do."""
     conf = celery.conf
@@ -300,8 +305,6 @@ def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) 
         yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
-    if encrypted.has_encrypted_tasks(celery) and not (
-        backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend)
-    ):
+    if encrypted.has_encrypted_tasks(celery) and _has_other_backend(celery):
         yield "encryption of results", "use receiver.celery:Backend, because yours stores them as they are"
     yield from transactional.find_lock_warnings(celery)

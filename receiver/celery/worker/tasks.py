@@ -168,7 +168,8 @@ class TaskRegistrar:
         has_backend = self._handlers.has_our_backend(task)
         # Without an attempt, the error code is an operator's own choice, so it does not show what Celery knows.
         is_cancelled_by_operator = event.state == "CANCELLED" and not event.attempt_id and has_backend
-        if is_cancelled_by_operator or (event.error_code not in CODES_KNOWN_TO_CELERY and not is_resolved_by_operator):
+        is_known_to_celery = event.error_code in CODES_KNOWN_TO_CELERY or is_resolved_by_operator
+        if is_cancelled_by_operator or not is_known_to_celery:
             await announcing.send_announcement(tx, event, task, has_backend=has_backend)
         await self._failure_functions(tx, event)
 

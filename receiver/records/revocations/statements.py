@@ -105,4 +105,5 @@ async def find_written_at(reader: RowReader, key: str) -> datetime | None:
         return None
     join_ids = [after_join_id(key, queue_id) for queue_id in (reader.scope["queue_id"], NO_QUEUE)]
     rows = await reader.fetch_if_migrated(BLOCKED_AT, ids=join_ids, written_at=valid_time(created_at))
-    return valid_time((rows and rows[0][0]) or created_at)
+    blocked_at = rows[0][0] if rows else None
+    return valid_time(blocked_at or created_at)
