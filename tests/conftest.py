@@ -27,10 +27,10 @@ pytest_plugins = (
     "tests.support.database.proxied",  # table
     "tests.support.jitter",  # --jitter; before the next one, which imports it
     "tests.support.event_loop",
+    "tests.support.markers",
     "tests.support.platform.nodes",  # node, credentials, api
     "tests.support.platform.spans",  # spans
     "tests.support.processes.sandbox_runs",  # runs
-    "tests.support.promises",
     "tests.support.receiver.fixtures.database",  # receiver
 )
 
@@ -44,7 +44,7 @@ hypothesis.settings.register_profile(
     deadline=None,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
-# `make fuzz`: many more examples, and other ones each time.
+# `nox -s fuzz`: many more examples, and other ones each time.
 hypothesis.settings.register_profile(
     "fuzz", parent=hypothesis.settings.get_profile("suite"), max_examples=5_000, derandomize=False
 )
@@ -72,7 +72,7 @@ def own_mysql() -> Iterator[MySQLServer]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--seekdb", type=Path, help="use this program instead of MySQL; see `make test-oceanbase`")
+    parser.addoption("--seekdb", type=Path, help="use this program instead of MySQL; see `nox -s oceanbase`")
 
 
 @pytest.fixture(scope="session")

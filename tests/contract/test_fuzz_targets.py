@@ -1,4 +1,4 @@
-"""The parsers with the seeds of `make fuzz-guided`, and with inputs next to them: cut off, or with one other byte."""
+"""The parsers with the seeds of `nox -s fuzz_guided`, and with inputs next to them: cut off, or with one other byte."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ OPTIONS: Final = (
     "--disable-sync",
 )
 SCREENSHOTS: Final = "WRITE_SCREENSHOTS"
-"""`make screenshots` sets this variable. Otherwise, the images in docs/ would change with each run."""
+"""`nox -s screenshots` sets this variable. Otherwise, the images in docs/ would change with each run."""
 SCREENSHOT_BYTES: Final = 150_000
 
 BIDI: Final = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u2066\u2067\u2068\u2069\u202e"

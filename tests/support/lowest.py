@@ -1,4 +1,4 @@
-"""For `make test-lowest`: print the lower bounds of pyproject.toml as constraints, or `--check` them.
+"""For `nox -s lowest`: `--write` the lower bounds of pyproject.toml to a file of constraints, or `--check` them.
 
 It is also a plugin of pytest for that run.
 """
@@ -9,6 +9,7 @@ import sys
 import tomllib
 from functools import partialmethod
 from importlib import metadata
+from pathlib import Path
 
 from click.testing import CliRunner
 from packaging.requirements import Requirement
@@ -43,4 +44,5 @@ if __name__ == "__main__":
     if sys.argv[1:] == ["--check"]:
         others = {name: used for name, bound in bounds().items() if Version(used := metadata.version(name)) != bound}
         sys.exit(f"not the lowest versions: {others}" if others else 0)
-    print(*(f"{name}=={bound}" for name, bound in bounds().items()), sep="\n")
+    _write, file = sys.argv[1:]
+    Path(file).write_text("".join(f"{name}=={bound}\n" for name, bound in bounds().items()))

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from tests.support.platform.workshop import Hand
     from toxiproxy.common.faults import Fault
 
+pytestmark = pytest.mark.oceanbase
+
 RETRIES = {"max_attempts": 3, "initial_delay_ms": 1, "max_delay_ms": 1}
 FAULTS: dict[str, Callable[[], Fault]] = {
     "the OK is lost": lambda: DropCommitOk(End.RST),

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 WAIT_S = 10.0
 
 
@@ -131,6 +133,7 @@ async def test_an_unconfirmed_half_of_a_large_request_does_not_affect_the_other(
 
 
 # The transaction of several tasks has six statements.
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize("statement", range(2, 6))
 async def test_tasks_of_one_request_are_submitted_alone_after_the_connection_was_lost(
     platform_dsn: DSN, statement: int
@@ -225,6 +228,7 @@ async def test_a_connection_that_breaks_under_a_cancellation_or_a_pause_is_nobod
         assert await written(node, api) == (1, 2, 1, 1)
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_dark_link_is_answered_in_time_and_nothing_stays(
     platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:

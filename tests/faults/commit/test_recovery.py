@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 FAULTS = [DropCommitOk(End.SILENCE), CutBeforeCommit(End.RST)]
 
 

@@ -94,7 +94,7 @@ async def proxied(receiver: Bench) -> AsyncIterator[Proxied]:
 @pytest.mark.parametrize(
     "fault",
     [
-        *(DropCommitOk(end) for end in End),
+        *(pytest.param(DropCommitOk(end), marks=pytest.mark.oceanbase if end is End.RST else ()) for end in End),
         *(DropCommitOk(End.RST, keep_bytes=count) for count in range(1, 11)),
         DropCommitOk(End.FIN, keep_bytes=5),
         DropCommitOk(End.SILENCE, keep_bytes=7),
@@ -117,6 +117,7 @@ async def test_a_commit_whose_ok_is_lost_is_unconfirmed_visible_and_then_a_dupli
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize(
     ("fault", "then"),
     [(DropCommitOk(End.RST), DUPLICATE), (ReplaceCommitOk(1180), DUPLICATE), (CutBeforeCommit(End.FIN), FIRST)],
@@ -138,6 +139,7 @@ async def test_a_commit_lost_under_eight_events_has_eight_right_answers_afterwar
     assert [view["applied_events"] for view in await receiver.views()] == [1] * 8
 
 
+@pytest.mark.oceanbase
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("end", [End.FIN, End.RST])
 async def test_a_commit_that_never_reached_mysql_is_unconfirmed_as_well_and_then_applied(
@@ -161,6 +163,7 @@ async def test_a_commit_cut_right_after_it_was_sent_is_applied_once_whichever_wa
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.oceanbase
 @pytest.mark.usefixtures("every_path")
 async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_duplicate(receiver: Bench) -> None:
     async with proxied(receiver) as behind:
@@ -176,6 +179,7 @@ async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_dup
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.oceanbase
 @pytest.mark.long
 @pytest.mark.usefixtures("every_path")
 async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_arrives(receiver: Bench) -> None:

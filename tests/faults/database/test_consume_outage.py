@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_an_outage_spends_no_attempt_however_many_leases_end(
     tmp_path: Path, own_mysql: MySQLServer, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:

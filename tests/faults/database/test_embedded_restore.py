@@ -209,7 +209,7 @@ async def test_a_dump_is_loaded_into_an_empty_database_with_another_name(site, m
         await assert_each_once(other, worker)
 
 
-@pytest.mark.parametrize("whose", ["MariaDB", "MySQL"])
+@pytest.mark.parametrize("whose", [pytest.param("MariaDB", marks=pytest.mark.medium), "MySQL"])
 async def test_nothing_starts_or_commits_while_a_dump_is_loaded_under_a_worker(site, whose):
     async def checksums():
         tables = ", ".join(await column(site, "SHOW TABLES"))

@@ -1,6 +1,6 @@
 """The primary of a replicated database is lost, twice, while a platform and a receiver use it. Three real servers.
 
-`make failover` does more of this, and prints figures.
+`nox -s failover` does more of this, and prints figures.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ async def shop(receiver):
     return receiver.dsns.admin
 
 
+@pytest.mark.oceanbase
 async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, variables, results, api):
     variables = variables | CREDIT
     async with probing_consumer(variables) as process:
@@ -101,6 +102,7 @@ def client(program, dsn, *arguments, given=None):
     return subprocess.run(words, input=given, env=environment, stdout=subprocess.PIPE, check=True, timeout=120).stdout
 
 
+@pytest.mark.oceanbase
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["DROP", "TRUNCATE"])
 async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop, variables, results, api, way, mysql):

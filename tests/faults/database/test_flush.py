@@ -92,6 +92,7 @@ async def test_a_submission_is_neither_answered_nor_repeated_before_it_is_on_dis
     assert answers[0].json()["task"]["task_id"] == answers[1].json()["task"]["task_id"]
 
 
+@pytest.mark.medium
 async def test_a_delivery_is_not_acknowledged_before_its_event_is_on_disk(
     tmp_path: Path, flush: HeldFlush, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:

@@ -11,7 +11,7 @@ from tests.support.django_once.site import DRIVER, WAIT_S, rows_of_import, said,
 from tests.support.processes.waiting import eventually, until
 from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, HoldCommit, MySQLProxy, ReplaceCommitOk
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.mysqlclient]
 
 NO_ANSWER = "got no answer to its COMMIT"
 READ_TIMEOUT_S = 3
@@ -28,7 +28,7 @@ async def proxy(site):
 async def worker(site, proxy):
     through = site.dsn.with_host("127.0.0.1", proxy.port).render()
     async with site.working("-c", "1", SITE_DATABASE=through, SITE_READ_TIMEOUT=str(READ_TIMEOUT_S)) as process:
-        module = {"PyMySQL": "pymysql", "mysqlclient": "MySQLdb"}[DRIVER.get("SITE_DRIVER", "PyMySQL")]
+        module = {"PyMySQL": "pymysql", "mysqlclient": "MySQLdb"}[DRIVER["SITE_DRIVER"]]
         await site.send(f"assert connection.Database.__name__ == {module!r}")
         yield process
 
@@ -57,6 +57,7 @@ def in_doubt(site, proxy, worker):
     return cause
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("fault", "calls"),
     [

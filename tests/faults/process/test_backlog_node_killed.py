@@ -20,6 +20,7 @@ PATIENCE_S = 150
 """Five leases of a task or a delivery. The kill itself can cost one of each."""
 
 
+@pytest.mark.oceanbase
 @pytest.mark.long
 @pytest.mark.timeout(3 * PATIENCE_S)
 async def test_a_backlog_with_retries_and_a_key_survives_a_killed_node(

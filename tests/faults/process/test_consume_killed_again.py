@@ -28,7 +28,7 @@ EVENTS = 12
 BUDGET = 4
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.timeout(180)
 async def test_only_the_event_that_kills_the_receiver_expires(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN

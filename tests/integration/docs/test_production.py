@@ -121,6 +121,7 @@ def shop(runs, own_database):  # noqa: F811
     return moved
 
 
+@pytest.mark.medium
 def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
     back_up, restore = PAGE.blocks("Backup and restore")
     shop.call("pay_in(1, 1999); transaction.set_autocommit(False); pay_in(1, 7); transaction.rollback()")

@@ -9,6 +9,8 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from tests.support.database.lanes import BUDGET_S, INSERT, PATIENT, Gate, inserting, settled
 
+pytestmark = pytest.mark.older_mysql
+
 
 @pytest.fixture
 def lanes_of(bench):

@@ -28,6 +28,8 @@ from tests.support.timeouts import time_out
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 
 LONG_S = 3600.0
 """A budget that is told apart from that of other lanes."""

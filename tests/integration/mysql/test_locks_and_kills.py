@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 SHORT_LOCKS = replace(PATIENT, row_lock_s=1)
 
 

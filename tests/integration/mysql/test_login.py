@@ -16,6 +16,8 @@ from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from tests.support.database.lanes import BUDGET_S, PATIENT, inserting
 
+pytestmark = pytest.mark.older_mysql
+
 PLAIN = DSN.parse("mysql://user@127.0.0.1/shop")
 
 

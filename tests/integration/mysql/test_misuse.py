@@ -22,6 +22,8 @@ from tests.support.database.lanes import (
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 
 async def test_ddl_inside_a_transaction_is_found_out_at_once(bench: LaneBench) -> None:
     lane = bench.lane()

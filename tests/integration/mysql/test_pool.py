@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 
 @pytest.fixture
 async def pool(bench: LaneBench) -> AsyncIterator[LanePool]:

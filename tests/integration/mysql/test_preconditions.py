@@ -13,6 +13,8 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.transaction import Precondition
 from tests.support.database.lanes import COUNT, INSERT, PATIENCE_S, PATIENT, inserting
 
+pytestmark = pytest.mark.older_mysql
+
 
 @pytest.fixture
 async def lane(bench):

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from tests.support.database.lanes import LaneBench
 
+pytestmark = pytest.mark.older_mysql
+
 THINGS = Table(
     "things",
     MetaData(),

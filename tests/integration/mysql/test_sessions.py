@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 
 async def _fetch_one(lane: Lane, text: str, **parameters: Any) -> tuple[Any, ...]:
     async def work(transaction: Transaction) -> tuple[Any, ...] | None:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 LONG_S: Final = 4 * PATIENCE_S
 HOLD: Final = Statement("SELECT GET_LOCK('together', 0)")
 WAIT: Final = Statement(f"SELECT GET_LOCK('together', {LONG_S})")

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Answer, Transaction
 
+pytestmark = pytest.mark.older_mysql
+
 TRIGGERS = [f"{when} {what}" for when in ("BEFORE", "AFTER") for what in ("INSERT", "UPDATE", "DELETE")]
 
 

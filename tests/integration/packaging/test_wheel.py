@@ -137,6 +137,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Wheel:
     return Wheel(build_wheel(tmp_path_factory.mktemp("wheel")))
 
 
+@pytest.mark.medium
 def test_it_holds_every_file_of_both_packages_and_nothing_else(wheel: Wheel) -> None:
     tracked = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard", "orbit", "receiver"],
@@ -152,6 +153,7 @@ def test_it_holds_every_file_of_both_packages_and_nothing_else(wheel: Wheel) -> 
     assert any(name.startswith("orbit/server/records/migrations/versions/r0001") for name in held)
 
 
+@pytest.mark.medium
 def test_an_installed_receiver_finds_the_schema_of_the_checkout(wheel: Wheel) -> None:
     done = wheel.run("import receiver.records.schema as s; print(s.__file__); print(s.schema_sql(), end='')")
     where, text = done.stdout.split("\n", 1)
@@ -159,6 +161,7 @@ def test_an_installed_receiver_finds_the_schema_of_the_checkout(wheel: Wheel) ->
     assert text == (ROOT / "schema.sql").read_text(encoding="utf-8")
 
 
+@pytest.mark.medium
 def test_an_installed_platform_finds_the_schemas_of_the_checkout(wheel: Wheel) -> None:
     done = wheel.run(
         "import sys, orbit.protocol.schemas as s; print(s.__file__, flush=True);"
@@ -170,6 +173,7 @@ def test_an_installed_platform_finds_the_schemas_of_the_checkout(wheel: Wheel) -
     assert text == "".join((protocol / name).read_text() for name in ("worker.schema.json", "events.schema.json"))
 
 
+@pytest.mark.medium
 def test_the_package_alone_runs_the_receiver(wheel: Wheel) -> None:
     done = wheel.start("receiver", "consume", "--help")
     assert (done.returncode, done.stderr) == (0, "")
@@ -184,6 +188,7 @@ def test_the_sdk_and_the_clients_commands_need_no_extra(wheel: Wheel) -> None:
     assert "submit" in done.stdout
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("program", "extra"),
     [

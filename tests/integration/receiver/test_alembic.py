@@ -13,6 +13,8 @@ from tests.support.database.admin import sql
 from tests.support.platform.embedded_schema import ORBIT_ADMIN, embedded
 from tests.support.receiver.fixtures.manual_examples import WITH_FILTER, WITH_METADATA, engine_of
 
+pytestmark = pytest.mark.lowest
+
 FOR_SEPARATE_ORBIT = WITH_FILTER.replace("include_name_embedded", "include_name")
 
 # The platform has a table `tasks` too.

@@ -64,7 +64,12 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
 @pytest.mark.parametrize(
     ("table", "column", "reason"),
     [
-        ("receiver_inbox", "applied", "receiver_inbox unique key is (applied), needed: none such"),
+        pytest.param(
+            "receiver_inbox",
+            "applied",
+            "receiver_inbox unique key is (applied), needed: none such",
+            marks=pytest.mark.medium,
+        ),
         ("receiver_task_views", "state", "receiver_task_views unique key is (state), needed: none such"),
     ],
 )

@@ -54,6 +54,7 @@ async def test_init_prints_its_line_once_and_fails_the_second_time(ran: Commands
     assert second.said == ["error: the table receiver_inbox already exists; run init only once for a database"]
 
 
+@pytest.mark.oceanbase
 async def test_every_printed_field_is_what_both_databases_hold(
     receiver: Bench, variables: dict[str, str], platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:

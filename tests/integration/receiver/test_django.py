@@ -1,6 +1,6 @@
 """A Django site with `receiver.django`, in processes of its own.
 
-`make test-django` sets SITE_PYTHON and SITE_DRIVER, to run the site with other versions and with mysqlclient.
+noxfile.py sets SITE_PYTHON and SITE_DRIVER, to run the site with other versions and with mysqlclient.
 """
 
 import asyncio
@@ -24,6 +24,8 @@ from tests.support.receiver.fixtures.process import (
     subscribe,
     until_deliveries,
 )
+
+pytestmark = pytest.mark.django_site
 
 SITE = "tests.support.django_site"
 PYTHON = os.environ.get("SITE_PYTHON", sys.executable)

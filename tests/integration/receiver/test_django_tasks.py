@@ -1,6 +1,6 @@
 """The backend for `django.tasks`, here with Django 5.2 and the backport.
 
-`make test-django` sets SITE_PYTHON to one with Django 6, and SITE_TASKS to each of the two packages.
+noxfile.py sets SITE_PYTHON to one with Django 6, and SITE_TASKS to each of the two packages.
 """
 
 import json
@@ -16,6 +16,8 @@ from tests.support.database.admin import named_rows
 from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
+
+pytestmark = pytest.mark.django_tasks
 
 SITE = "tests.support.django_tasks"
 PYTHON = os.environ.get("SITE_PYTHON", sys.executable)

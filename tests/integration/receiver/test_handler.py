@@ -38,6 +38,8 @@ if TYPE_CHECKING:
     from receiver.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
 
+pytestmark = pytest.mark.lowest
+
 HANDLER = "tests.support.receiver.handlers.shop_handler:on_result"
 FIRST = Applied(applied=True, duplicate=False)
 
@@ -59,6 +61,7 @@ async def counted(bench: Bench) -> dict[str, int]:
     return {row["task_id"]: row["results"] for row in await bench.sql("SELECT task_id, results FROM orders")}
 
 
+@pytest.mark.oceanbase
 async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_groups(orders: Bench) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 40)]
     async with store_with(orders, shop_handler.on_result) as store:
@@ -82,6 +85,7 @@ async def test_an_older_event_is_not_handled(orders: Bench) -> None:
     assert await counted(orders) == {task_id: 2}
 
 
+@pytest.mark.oceanbase
 async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 20)]
     bad = events[7]
@@ -105,6 +109,7 @@ async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> Non
     assert len(await orders.inbox()) == len(await orders.views()) == len(events) - 1
 
 
+@pytest.mark.oceanbase
 async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench) -> None:
     async def unlucky(transaction: Transaction, _: Event) -> None:
         await transaction.fetch("SELECT task_id FROM orders WHERE task_id = 'held' FOR UPDATE NOWAIT")
@@ -185,6 +190,7 @@ async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
         assert any(f"{orders.dsns.admin.database}.orders" in one for one in named) is (engine == "MyISAM")
 
 
+@pytest.mark.oceanbase
 async def test_the_consumer_calls_it(
     orders: Bench, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:

@@ -20,7 +20,10 @@ from tests.support.receiver.fixtures.generated_statements import MOMENTS, TEXTS,
 from tests.support.wire.events import QUEUE, an_event
 
 # aiomysql turns each note of the server into a warning, and SQLAlchemy 2.1 warns about its own BIT and YEAR.
-pytestmark = pytest.mark.filterwarnings("ignore::pymysql.err.Warning", "ignore:Type object .* OperatorClass")
+pytestmark = [
+    pytest.mark.filterwarnings("ignore::pymysql.err.Warning", "ignore:Type object .* OperatorClass"),
+    pytest.mark.lowest,
+]
 
 
 @pytest.fixture(scope="module")

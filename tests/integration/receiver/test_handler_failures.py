@@ -349,6 +349,7 @@ async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(recei
     assert failure.value.kind is Kind.RECONNECT
 
 
+@pytest.mark.oceanbase
 async def test_a_cancelled_statement_keeps_no_locks_also_with_the_least_privileges(receiver):
     statements = ["SELECT 1", misbehaving_handler.STATEMENTS["hangs in SQL"]]
 

@@ -39,7 +39,7 @@ from tests.support.receiver.fixtures.process import (
 )
 from tests.support.receiver.handlers import shop_handler
 
-pytestmark = pytest.mark.usefixtures("lane")
+pytestmark = [pytest.mark.usefixtures("lane"), pytest.mark.lowest]
 
 
 def next_line():

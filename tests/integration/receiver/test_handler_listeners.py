@@ -1,4 +1,4 @@
-"""SQLAlchemy's listeners learn of a handler's transaction at the true moment. `make test-plugins` has real plugins."""
+"""SQLAlchemy's listeners learn of a handler's transaction at the true moment. `nox -s plugins` has real plugins."""
 
 import threading
 from contextlib import suppress
@@ -11,6 +11,8 @@ from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import until
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 from toxiproxy import DropCommitOk, MySQLProxy
+
+pytestmark = pytest.mark.lowest
 
 ENDS = ("before_commit", "after_commit", "after_rollback")
 

@@ -20,7 +20,7 @@ from tests.compat.programs import shapes
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes
 
-pytestmark = pytest.mark.usefixtures("lane")
+pytestmark = [pytest.mark.usefixtures("lane"), pytest.mark.lowest]
 
 
 async def test_it_has_sqlalchemy_without_await(receiver, lane):

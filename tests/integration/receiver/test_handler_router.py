@@ -13,7 +13,7 @@ from receiver.inbox.queue import Entry
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.notes_table import add, apply, apply_together, event_of, notes
 
-pytestmark = pytest.mark.usefixtures("lane")
+pytestmark = [pytest.mark.usefixtures("lane"), pytest.mark.lowest]
 
 
 async def test_results_go_to_the_function_of_their_type_and_state(receiver, lane):

@@ -20,6 +20,8 @@ from receiver.setup.startup import DatabaseRefused, find_time_zone_mismatch
 from tests.support.receiver.fixtures.notes_table import Base, Note, add, apply, notes
 from tests.support.wire.events import an_event
 
+pytestmark = pytest.mark.lowest
+
 
 async def failed_flush(tx):
     tx.session.add_all([Note(name="second"), Note(name="first")])
@@ -112,6 +114,7 @@ async def test_whatever_a_handler_raises_is_its_failure(lane):
         assert "secret" not in str(failure.value)
 
 
+@pytest.mark.oceanbase
 async def test_a_lost_connection_is_not_its_failure_even_if_it_is_caught(receiver, lane):
     async def handler(tx, _):
         await receiver.sql("KILL %s", await tx.connection.scalar(text("SELECT CONNECTION_ID()")))
@@ -124,6 +127,7 @@ async def test_a_lost_connection_is_not_its_failure_even_if_it_is_caught(receive
     assert error.value.kind is Kind.RECONNECT
 
 
+@pytest.mark.oceanbase
 async def test_what_applications_do_with_sqlalchemy_works(receiver, lane):
     async def handler(tx, _):
         assert isinstance(tx.connection, AsyncConnection)

@@ -25,6 +25,8 @@ from tests.support.receiver.fixtures import manual_examples
 from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 from tests.support.receiver.handlers import shop_handler
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.fixture
 def page():

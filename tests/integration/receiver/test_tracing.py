@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
     from tests.support.receiver.fixtures.database import Bench
 
+pytestmark = pytest.mark.lowest
+
 HIDDEN = "a text that belongs into no span"
 
 

@@ -86,7 +86,7 @@ def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs, linux: 
     runs.nothing_is_left()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.usefixtures("commands")
 def test_make_demo_lost_commit_shows_the_dropped_ok_and_prints_the_same_lines(runs: Runs) -> None:
     process = runs.launch("sh", "-c", recipe("demo-lost-commit"))

@@ -75,6 +75,7 @@ def test_the_end_of_the_worker_is_an_error_that_says_so(runs: Runs) -> None:
     runs.nothing_is_left()
 
 
+@pytest.mark.lowest
 def test_an_app_without_a_worker_gets_the_sample_one_and_its_variables_are_printed(runs: Runs) -> None:
     (runs.folder / "here/app.py").write_text(
         "import os\n"

@@ -9,6 +9,8 @@ from orbit.mysql.dsn import DSN
 from orbit.sandbox.cli import main
 from orbit.sandbox.mysql.server import admin_cursor
 
+pytestmark = pytest.mark.lowest
+
 
 def ran(dsn, *arguments):
     return CliRunner().invoke(main, arguments, env={"ORBIT_RECEIVER_DSN": dsn}, catch_exceptions=False)

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from orbit.server.platform import Platform
 
+pytestmark = pytest.mark.oceanbase
+
 
 @pytest.fixture
 async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
@@ -77,6 +79,7 @@ def _free_locks(lookout: Lookout) -> Callable[[Transaction], Awaitable[int]]:
     return work
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_node_at_rest_needs_one_statement_for_each_pass(
     platform: Platform, platform_dsn: DSN, mysql: MySQLServer
 ) -> None:

@@ -1,6 +1,6 @@
 """Run random canvases under `celery worker` with Redis and under `receiver work`, and print how they differ.
 
-The canvases have consecutive seeds, so `make canvases SEED=123 CANVASES=1` repeats one of them.
+The canvases have consecutive seeds, so `nox -s canvases -- 123 1` repeats one of them.
 """
 
 import argparse

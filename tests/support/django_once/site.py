@@ -17,8 +17,8 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 KINDS = ("celery", "app", "django")
-DRIVER = {name: os.environ[name] for name in ("SITE_DRIVER", "PYTHONPATH") if name in os.environ}
-"""With these variables, `make test-django` chooses mysqlclient."""
+DRIVER = {"SITE_DRIVER": os.environ.get("SITE_DRIVER", "PyMySQL")}
+"""With this variable, `nox -s mysqlclient` chooses mysqlclient."""
 TABLE = "CREATE TABLE written (name VARCHAR(50), step INT, value INT, worker INT, KEY (name))"
 """It has no unique key, which would hide a doubled row."""
 UNFINISHED = (

@@ -1,4 +1,4 @@
-"""`make failover`: everything that can happen to a primary, with figures. It ends with 1 if anything was wrong."""
+"""`nox -s failover`: everything that can happen to a primary, with figures. It ends with 1 if anything was wrong."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`make fuzz-guided SECONDS=n ONLY=name`: try inputs for each parser, guided by the code that they reach.
+"""`nox -s fuzz_guided -- --seconds N NAME`: try inputs for each parser, guided by the code that they reach.
 
 An input that fails is kept as a file. Without atheris, `python -m tests.support.fuzz --input FILE NAME` runs it again.
 """

@@ -1,7 +1,7 @@
 """One target under atheris: `python -m tests.support.fuzz.guided TARGET [options of libFuzzer] FOLDER...`.
 
 atheris sees which parts of the parsers an input reaches, and changes the inputs that reach new ones. It never returns.
-Only this file needs it; `make fuzz-guided` installs it.
+Only this file needs it; `nox -s fuzz_guided` installs it.
 """
 
 from __future__ import annotations

@@ -26,7 +26,6 @@ EXAMPLES = (
     "A task under `celery worker`",
     "A task under `receiver work`",
 )
-MYSQLCLIENT = ROOT / ".cache/mysqlclient"
 # A unique key would hide a doubled row.
 PAYMENTS = "CREATE TABLE payments (id INT PRIMARY KEY AUTO_INCREMENT, reference VARCHAR(64), cents INT)"
 
@@ -37,7 +36,7 @@ class Project:
         self.variables = {
             **{name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "CELERY_"))},
             "DJANGO_SETTINGS_MODULE": "",
-            "PYTHONPATH": os.pathsep.join(map(str, [folder, ROOT, MYSQLCLIENT])),
+            "PYTHONPATH": os.pathsep.join(map(str, [folder, ROOT])),
         }
         shutil.copytree(Path(__file__).with_name("files"), folder)
         for heading in EXAMPLES:
@@ -47,8 +46,8 @@ class Project:
 
     def connect(self, driver, isolation="READ COMMITTED", *, proxy=None, **django_options):
         """Choose how the programs that start from now on reach MySQL. `driver` is SQLAlchemy's name."""
-        if driver == "mysqldb" and not (MYSQLCLIENT.exists() or find_spec("MySQLdb")):
-            pytest.fail("needs mysqlclient; run `make .cache/mysqlclient/.installed`")
+        if driver == "mysqldb" and not find_spec("MySQLdb"):
+            pytest.fail("needs mysqlclient; `nox -s tests` has it")
         dsn = self.dsn if proxy is None else self.dsn.with_host("127.0.0.1", proxy.port)
         self.variables["DATABASE_URL"] = dsn.render().replace("mysql://", f"mysql+{driver}://", 1)
         self.variables["SITE_OPTIONS"] = json.dumps({"isolation_level": isolation, **django_options})

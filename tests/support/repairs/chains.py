@@ -1,7 +1,7 @@
 """Random Celery chains whose rows depend on their order, a backup in the midst of them, a restore and a replay.
 
 Afterwards the orders are as before, or `status` exits with 1 and names the tasks that explain each difference.
-`make repairs` prints how often each was the case.
+`nox -s repairs` prints how often each was the case.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Random chords and tasks with `after`, a backup before, amid or after them, a restore and a replay.
 
 No step has two rows afterwards, and no callback lacks a value. A flow that the backup has, or that had ended, is whole
-again, unless `status` names its chord as lost. No row stays blocked. `make repairs` prints how sequences end.
+again, unless `status` names its chord as lost. No row stays blocked. `nox -s repairs` prints how sequences end.
 """
 
 import json

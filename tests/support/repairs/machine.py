@@ -1,4 +1,4 @@
-"""Random sequences of results, failures, restarts, restores and repairs: `make repairs SEED=7 SEQUENCES=500`.
+"""Random sequences of results, failures, restarts, restores and repairs: `nox -s repairs -- 7 500`.
 
 After each one, the machine does what `status` advises. Then no result has two rows in the user's table. Each has one,
 unless a check fails and names the loss. And without a loss that cannot be repaired, the checks pass. Each result

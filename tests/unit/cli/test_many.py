@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit.cli.entries import Lines
+
+pytestmark = pytest.mark.lowest
 
 
 def test_lines_keep_their_numbers_and_empty_ones_are_left_out() -> None:

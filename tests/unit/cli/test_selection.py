@@ -8,6 +8,8 @@ from orbit.cli.misses import SUGGESTED, misses
 from orbit.cli.selection import Kind, Selection
 from tests.unit.cli.test_usage import ID, orbit
 
+pytestmark = pytest.mark.lowest
+
 RAISED = ("HANDLER_RAISED",)
 KINDS = {
     "key": Kind("shop.charge", "KeyError at shop.py:14", RAISED),

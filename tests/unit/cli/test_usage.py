@@ -15,6 +15,8 @@ from tests.support.checkout import ROOT
 if TYPE_CHECKING:
     from click.testing import Result
 
+pytestmark = pytest.mark.lowest
+
 ID = "0" * 32
 # Nobody listens there: whatever is sent fails with 1.
 SETTINGS = {"ORBIT_URL": "http://127.0.0.1:1", "ORBIT_TOKEN": "t" * 43, "ORBIT_QUEUE_ID": "a" * 32}

@@ -19,6 +19,8 @@ from receiver.cli import main as receiver
 from tests.support.checkout import ROOT
 from toxiproxy.cli import main as toxiproxy
 
+pytestmark = pytest.mark.lowest
+
 WIDTH = 80
 PROGRAMS: dict[str, click.Command] = {
     "receiver": receiver,

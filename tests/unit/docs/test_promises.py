@@ -1,13 +1,35 @@
-"""tests/promises.toml has a test for each guarantee, and names only promises and tests that exist."""
+"""tests/promises.toml has a test for each guarantee, and names only promises that exist and tests that CI runs."""
 
+import json
 import re
+import subprocess
+import sys
+import tomllib
 
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.promises import COLLECTED, NAMES, PROMISES, file_of, matches
 
+PROMISES = tomllib.loads((ROOT / "tests/promises.toml").read_text())
 GUARANTEES = "docs/reference/guarantees.md"
+FOLDERS_OF_CI = tuple(f"tests/{name}/" for name in ("unit", "contract", "integration", "faults", "compat", "plugins"))
+# In a process of its own, because this one may not have collected the named files.
+COLLECT = """
+import json, sys, pytest
+
+class Lists:
+    selected, deselected = [], []
+
+    def pytest_deselected(self, items):
+        self.deselected += [item.nodeid for item in items]
+
+    def pytest_collection_finish(self, session):
+        self.selected += [item.nodeid for item in session.items]
+
+code = pytest.main(sys.argv[1:], plugins=[Lists()])
+print(json.dumps([Lists.selected, Lists.deselected]))
+sys.exit(code)
+"""
 
 
 def in_one_line(text):
@@ -34,16 +56,22 @@ def test_each_quote_is_on_its_page(page):
     assert [quote for quote in PROMISES[page] if quote not in text] == [], "update these in tests/promises.toml"
 
 
-def test_each_named_test_exists(pytestconfig):
-    """A test's cases are only known if its whole file is collected, as in `make test`."""
-    collected = [] if "::" in "".join(pytestconfig.args) else pytestconfig.stash[COLLECTED]
-    collected_files = set(map(file_of, collected))
+def matches(name, test_id):
+    if name.endswith("*"):
+        return test_id.startswith(name[:-1])
+    return name in (test_id, test_id.partition("[")[0])
 
-    def exists(name):
-        file = file_of(name)
-        if file in collected_files:
-            return any(matches(name, test_id) for test_id in collected)
-        functions = re.findall(r"^(?:async )?def (test_\w+)", (ROOT / file).read_text(), re.MULTILINE)
-        return any(matches(name.partition("[")[0], f"{file}::{function}") for function in functions)
 
-    assert [name for name in NAMES if not exists(name)] == [], "update these in tests/promises.toml"
+def test_ci_runs_each_named_test():
+    names = [name for page in PROMISES.values() for names in page.values() for name in names]
+    files = sorted({name.partition("::")[0] for name in names})
+    command = [sys.executable, "-c", COLLECT, "--collect-only", "-m", "medium or not long", *files]
+    collected = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert collected.returncode == 0, collected.stdout + collected.stderr
+    selected, deselected = json.loads(collected.stdout.splitlines()[-1])
+
+    missing = [name for name in names if not any(matches(name, test_id) for test_id in selected + deselected)]
+    assert missing == [], "update these in tests/promises.toml"
+    left_out = [test_id for test_id in deselected if any(matches(name, test_id) for name in names)]
+    assert left_out == [], "mark these as medium"
+    assert [file for file in files if not file.startswith(FOLDERS_OF_CI)] == []

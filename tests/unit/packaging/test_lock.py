@@ -23,7 +23,7 @@ def test_every_entry_is_one_version_with_hashes_and_no_address() -> None:
 
 def test_every_requirement_is_locked_to_a_version_that_it_allows() -> None:
     locked = dict(one.split()[0].split("==") for one in ENTRIES)
-    # `make bench` and `make fuzz-guided` install their extras beside what is locked.
+    # These two extras have environments of their own, in noxfile.py.
     extras = [
         requirements for name, requirements in PROJECT["optional-dependencies"].items() if name not in {"bench", "fuzz"}
     ]

@@ -97,7 +97,12 @@ def source_of(module):
     return Path(PathFinder.find_spec(package).origin).parent.joinpath(*rest).with_suffix(".py").read_text()
 
 
-@pytest.mark.parametrize("module", OF_LIBRARIES)
+def marks_of(module):
+    """The names of these libraries are also needed in their lowest versions."""
+    return pytest.mark.lowest if module.startswith(("billiard.", "celery.", "kombu.", "uvicorn.")) else ()
+
+
+@pytest.mark.parametrize("module", [pytest.param(module, marks=marks_of(module)) for module in OF_LIBRARIES])
 def test_a_library_still_has_its_names(module):
     defined = set(defined_in(ast.parse(source_of(module))))
     assert [name for name in OF_LIBRARIES[module].split() if defined.isdisjoint({name, MADE_PUBLIC.get(name)})] == []

@@ -10,6 +10,8 @@ from orbit.page.access import Access, read_access, user_of
 from orbit.runtime.monitor import Address, Request
 from orbit.runtime.settings import SettingsError
 
+pytestmark = pytest.mark.lowest
+
 HERE = Address("127.0.0.1", 9480)
 TOKEN = "correct horse battery"
 

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orbit.page.charts import HEIGHT, Bar, chart
+
+pytestmark = pytest.mark.lowest
 
 
 def test_the_highest_bar_fits_and_the_smallest_can_be_seen() -> None:

@@ -10,6 +10,8 @@ import pytest
 from orbit.page.share import Share, following_tasks, rest_until, uninterrupted
 from tests.support.timeouts import turns
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.mark.parametrize("took_s", [0.001, 0.05, 0.9])
 def test_a_flood_of_pages_gets_a_tenth_of_the_time(took_s):

@@ -13,6 +13,8 @@ from orbit.page.site import Content, Site
 from orbit.runtime.monitor import Address, Request
 from tests.support.checkout import ROOT
 
+pytestmark = pytest.mark.lowest
+
 HERE = Request("/", {}, {"host": "localhost"})
 
 

@@ -9,6 +9,8 @@ import pytest
 from orbit.page.words import moment, number, short, size, span
 from orbit.protocol.json.values import new_ids
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.mark.parametrize(
     ("seconds", "text"),

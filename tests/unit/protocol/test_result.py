@@ -14,6 +14,8 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX, RESULT_DEPTH_MAX, check_numbers, result_text
 
+pytestmark = pytest.mark.lowest
+
 
 def nested(levels: int) -> Any:
     value: Any = True

@@ -15,6 +15,8 @@ from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.task_logs import TEXT_MAX, about_task
 from tests.support.logs import forget_logging
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from orbit.runtime.distribution import Distribution
 from orbit.runtime.metrics import counter, gauge, histogram, page
+
+pytestmark = pytest.mark.lowest
 
 
 def test_the_values_are_those_that_were_given() -> None:

@@ -20,6 +20,8 @@ from tests.support.timeouts import time_limit_runs, time_out
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Pages
 
+pytestmark = pytest.mark.lowest
+
 ANY = Address("127.0.0.1", 0)
 LONG_S = 30.0
 

@@ -9,6 +9,8 @@ import pytest
 
 from orbit.terminal.durations import Duration, in_words, milliseconds
 
+pytestmark = pytest.mark.lowest
+
 ANY = Duration(timedelta(milliseconds=500), timedelta(days=30))
 
 

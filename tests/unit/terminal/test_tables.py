@@ -8,6 +8,8 @@ from msgspec import Raw
 from orbit.terminal.lines import members
 from orbit.terminal.tables import sheet, table
 
+pytestmark = pytest.mark.lowest
+
 ID = "0123456789abcdef" * 2
 TASKS = [
     members(Raw(f'{{"task_id":"{ID}","state":"FAILED","error_code":"BUSY","handler":"a"}}'.encode())),

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from orbit.sandbox import MySQLServer
 
+pytestmark = pytest.mark.older_mysql
+
 SHAPED = Table(
     "shaped",
     MetaData(),

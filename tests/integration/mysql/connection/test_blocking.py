@@ -9,6 +9,8 @@ import pytest
 from orbit.mysql.connection import blocking
 from toxiproxy import CutInHandshake, End, MySQLProxy, SilentConnect
 
+pytestmark = pytest.mark.older_mysql
+
 
 def for_ddl(dsn):
     return blocking.connect(dsn, autocommit=True, row_lock_s=1, metadata_lock_s=1)

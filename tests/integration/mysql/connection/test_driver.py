@@ -10,6 +10,8 @@ import pytest
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from tests.support.database.lanes import PATIENCE_S, LaneBench, inserting
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 
 @pytest.mark.parametrize("mode", [SSLMode.DISABLED, SSLMode.REQUIRED])
 @pytest.mark.parametrize("plugin", ["caching_sha2_password", "sha256_password"])

@@ -13,6 +13,8 @@ from orbit.mysql.errors import NotCommitted
 from orbit.sandbox.mysql import server
 from orbit.sandbox.mysql.mysqld import MysqldProcess
 
+pytestmark = pytest.mark.older_mysql
+
 PASSWORD = "pässwort/密码@#"
 
 

@@ -15,6 +15,8 @@ from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, insertin
 from tests.support.timeouts import time_limit_runs, time_out
 from toxiproxy import DarkLink, Point
 
+pytestmark = pytest.mark.older_mysql
+
 TIMES = replace(PATIENT, statement_s=200, wait_timeout_s=100, idle_s=300)
 PING_AFTER_S = 70
 ANSWER_S = 30

@@ -19,7 +19,7 @@ from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.database.held_flush import local_program
 from tests.support.database.lanes import PATIENCE_S, PATIENT, closing
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.older_mysql]
 
 WHO = "SELECT CURRENT_USER()"
 
@@ -28,7 +28,7 @@ WHO = "SELECT CURRENT_USER()"
 def admin() -> Iterator[DSN]:
     program = local_program()
     if program.version.number >= (8, 4):
-        pytest.skip("MySQL 8.4 has removed this default; `make test-oldest-mysql` runs these tests")
+        pytest.skip("MySQL 8.4 has removed this default; `nox -s mysql` runs these tests")
     options = (*program.options, "--default-authentication-plugin=mysql_native_password")
     server = MysqldProcess(replace(program, options=options), Cache(cache_root(os.environ)))
     with contextlib.closing(server):

@@ -15,6 +15,8 @@ from tests.support.database.lanes import PATIENT
 if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 VALUES: Final = {
     "integers": "SELECT 0, -1, 18446744073709551615, CAST(7 AS SIGNED), TRUE, YEAR('2026-01-01')",
     "fractions": "SELECT 1.50, -0.0e0, 1e300, CAST(2.50 AS DECIMAL(9, 3)), 0.1e0",

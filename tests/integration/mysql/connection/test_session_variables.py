@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
+pytestmark = pytest.mark.older_mysql
+
 SET = {one.name: one.value for one in settings(idle_s=31, row_lock_s=4, metadata_lock_s=5)}
 TYPES = ["task.cancelled", "task.succeeded"]
 CANCELLED = 6

@@ -11,6 +11,8 @@ from receiver import App, outbox
 from receiver.testing import run_tasks, submitted
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
+pytestmark = pytest.mark.lowest
+
 app = App()
 calls = []
 

@@ -44,6 +44,7 @@ async def test_a_task_without_a_key_runs_each_time(shop):
     assert [one.key for one in await run_tasks(app, dsn=shop.dsn)] == [one.key for one in statements]
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize("first", [defined().statement, lambda *given, key: outbox.task("charge", *given, key=key)])
 async def test_the_same_key_and_payload_are_one_task_whatever_the_options(shop, first):
     """`outbox.task` writes the row that an app of 0.4.0 wrote."""
@@ -55,6 +56,7 @@ async def test_the_same_key_and_payload_are_one_task_whatever_the_options(shop, 
     assert await shop.sql("SELECT * FROM receiver_outbox") == before
 
 
+@pytest.mark.oceanbase
 async def test_the_order_of_members_does_not_make_another_payload(shop):
     await shop.commit(defined().statement({"b": 1, "a": 2}, key="k"))
     await shop.commit(defined(max_attempts=3).statement({"a": 2, "b": 1}, key="k"))
@@ -62,6 +64,7 @@ async def test_the_order_of_members_does_not_make_another_payload(shop):
     assert await keys(shop) == ["k"]
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize(
     ("one", "other"), [(12, 1), (1, 12), (1, "1"), ("a", "A"), ("e", "é"), ([1], [1, 2]), (10**30, 10**30 + 1)]
 )

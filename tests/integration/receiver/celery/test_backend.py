@@ -10,6 +10,8 @@ from receiver.testing import run_tasks, run_tasks_sync
 from tests.support.receiver.celery_apps import flow_jobs as flows
 from tests.support.receiver.celery_apps.flow_jobs import add, alarm, echo, gather, length_of, once, text
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 
 @pytest.fixture(autouse=True)
 def sender(monkeypatch, shop):
@@ -50,6 +52,7 @@ CANVASES = {
 }
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize("name", CANVASES)
 async def test_a_canvas_comes_to_its_value(shop, name):
     make, value = CANVASES[name]
@@ -62,6 +65,7 @@ async def test_an_end_that_is_larger_than_a_result_travels_in_parts(shop):
     assert await to_thread(result.get, timeout=0) == [50_000] * 6
 
 
+@pytest.mark.oceanbase
 async def test_a_chord_that_fails_between_two_polls_raises_the_exception_of_its_member(shop):
     flows.broken.add("echo 1")
     result = await to_thread(chord(members(1), gather.s()).delay)
@@ -73,11 +77,13 @@ async def test_a_chord_that_fails_between_two_polls_raises_the_exception_of_its_
         await to_thread(result.get, timeout=30, interval=0, on_interval=between_polls)
 
 
+@pytest.mark.oceanbase
 async def test_a_chord_waits_for_an_added_member(shop):
     result = await ended(shop, chord([flows.recruit.s("recruit")], gather.s()))
     assert sorted(await to_thread(result.get, timeout=0)) == ["recruit", "recruiter"]
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize("member", [echo, once])
 async def test_a_failed_member_fails_its_chord_once(shop, member):
     flows.broken.update({"echo 2", "once 2"})
@@ -93,6 +99,7 @@ async def test_a_value_beyond_the_limit_fails_its_task_and_sends_no_step(shop):
     assert flows.calls == []
 
 
+@pytest.mark.oceanbase
 async def test_a_chord_whose_values_fit_into_no_message_fails_in_orbit_too(shop):
     result = await to_thread(chord([text.s(9 * 1024 * 1024) for _ in range(2)], gather.s()).apply_async)
     events = await run_tasks(flows.app, dsn=shop.dsn, raise_errors=False)

@@ -22,6 +22,8 @@ from receiver.testing import apply, make_event
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 from toxiproxy import MySQLProxy, RefuseConnect
 
+pytestmark = pytest.mark.lowest
+
 # ruff: noqa: F811 - fixtures
 
 KIB = 1024

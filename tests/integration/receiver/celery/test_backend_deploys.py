@@ -1,6 +1,6 @@
 """Deploys of the result backend and of `after`: tables that are missing, few privileges, and other workers.
 
-tests/compat/check_flows.py has the workers of 0.6.0.
+tests/compat/test_flows.py has the workers of 0.6.0.
 """
 
 from asyncio import to_thread

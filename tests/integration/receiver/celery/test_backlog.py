@@ -65,7 +65,9 @@ def numbered(prefix, count):
     return [f"{prefix}-{number}" for number in range(count)]
 
 
-@pytest.mark.parametrize("kind", SEND)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.medium if kind == "celery" else ()) for kind in SEND]
+)
 async def test_a_chain_in_another_queue_overtakes_a_backlog(ledger, kind):
     await ledger.send(kind, numbered("slow", 300), 0.3)
     async with ledger.working():

@@ -39,6 +39,7 @@ def team(tmp_path, node, credentials, receiver):
     return Team(made | {"RECEIVER_HANDLER": f"{MODULE}:app", "BEAT_FAULTS": str(tmp_path)}, receiver.sql, tmp_path)
 
 
+@pytest.mark.lowest
 async def test_one_worker_is_in_charge_and_another_goes_on_from_its_state_after_a_clean_stop(team, tmp_path):
     settings = {"beat_schedule_filename": str(tmp_path / "schedule")}
     async with team.worker("often hourly late", "-n", "first@host", **settings) as first:
@@ -71,8 +72,15 @@ async def test_a_run_that_cannot_be_sent_is_loud_and_blocks_no_other_and_no_argu
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["die before commit", "lose the answer"])
-@pytest.mark.parametrize("entry", ["often", "apart"])
+@pytest.mark.parametrize(
+    ("entry", "fault"),
+    [
+        ("often", "die before commit"),
+        pytest.param("often", "lose the answer", marks=pytest.mark.medium),
+        ("apart", "die before commit"),
+        ("apart", "lose the answer"),
+    ],
+)
 async def test_a_task_commits_with_its_run_whatever_happens_to_the_commit(team, entry, fault):
     async with team.worker(entry) as worker:
         await team.goes_on(entry)
@@ -93,7 +101,7 @@ async def test_a_worker_that_freezes_with_the_lock_of_the_lease_is_replaced_and_
     assert not any(map(GAVE_UP, second.log))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_the_child_of_a_frozen_worker_stops_when_another_has_the_lease(team):
     async with team.worker("often") as first:
         await team.goes_on()

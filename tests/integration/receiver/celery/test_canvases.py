@@ -1,6 +1,6 @@
 """Random canvases have the same outcomes under `receiver work` as under `celery worker` with Redis.
 
-`make canvases` runs many more, and shrinks one that differs to a plan that can be added here.
+`nox -s canvases` runs many more, and shrinks one that differs to a plan that can be added here.
 """
 
 import pytest

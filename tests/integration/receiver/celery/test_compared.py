@@ -10,6 +10,7 @@ Only the scenarios and systems of the selected tests run, so `-k "revoke and emb
 """
 
 from collections import defaultdict
+from fnmatch import fnmatch
 from unittest.mock import ANY
 
 import pytest
@@ -204,9 +205,32 @@ def left_out_of(system):
     return () if system == "separate" else FLOWS
 
 
+# Patterns for the scenarios that the recommended system also runs in CI, and with the lowest dependencies.
+IN_CI = (
+    *("success", "exception", "hooks_of_*", "retry", "autoretries_run_out", "ignore", "reject", "request_fields"),
+    *("typed_arguments", "countdown", "expired_when_sent", "queue_of_*", "revoke_a_reminder", "soft_time_limit_caught"),
+    *("crash", "link*", "chain*", "group*", "chord*", "nested_canvas", "replace_*", "flow_chords_in_*"),
+    *("flow_member_*", "flow_failure_before_*", "flow_links_in_a_replacement", "flow_id_of_a_member_used_again"),
+)
+WITH_LOWEST = ("hard_time_limit", "retry", "flow_chords_in_a_chain")
+
+
+def marks_of(system, name):
+    if system == "embedded_backend":
+        if any(fnmatch(name, pattern) for pattern in IN_CI):
+            yield pytest.mark.medium
+        if name in WITH_LOWEST:
+            yield pytest.mark.lowest
+
+
 def cases(*systems):
     """Pair each system with its scenarios."""
-    return [(system, name) for system in systems for name in WITH_REDIS if name not in left_out_of(system)]
+    return [
+        pytest.param(system, name, marks=list(marks_of(system, name)))
+        for system in systems
+        for name in WITH_REDIS
+        if name not in left_out_of(system)
+    ]
 
 
 def reference_of(system):

@@ -12,6 +12,8 @@ from tests.support.database.revealing import NEW_KEY, OLD_KEY, tables_with
 from tests.support.receiver.apps import secret_jobs as jobs
 from tests.support.receiver.apps.secret_jobs import CANVASES, echo, log_in
 
+pytestmark = pytest.mark.lowest
+
 SECRET = "correct-horse-battery-staple"
 
 

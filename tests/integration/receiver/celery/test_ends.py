@@ -24,6 +24,8 @@ from tests.support.receiver.celery_apps import scripted_jobs as ends
 from tests.support.receiver.celery_apps.scripted_jobs import late, once, plain, watched
 from tests.support.receiver.fixtures.process import message
 
+pytestmark = pytest.mark.lowest
+
 long = pytest.mark.long
 
 # One statement, so that no task is missed on its way from one table to the next.

@@ -8,6 +8,8 @@ from celery.exceptions import ChordError
 
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.lowest
+
 # ruff: noqa: F811 - fixtures
 
 long = pytest.mark.long

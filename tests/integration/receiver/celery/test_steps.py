@@ -14,6 +14,8 @@ from receiver.records.joins.states import COLUMNS, Join
 from receiver.testing import apply, make_event
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.lowest
+
 # ruff: noqa: F811 - fixtures
 
 long = pytest.mark.long

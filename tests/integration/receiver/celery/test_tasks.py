@@ -17,6 +17,8 @@ from tests.support.database.admin import disconnect
 from tests.support.receiver.celery_apps import jobs
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.fixture(autouse=True)
 def sender(monkeypatch, shop):

@@ -10,6 +10,7 @@ from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
 
 
+@pytest.mark.oceanbase
 async def test_a_refused_task_is_reported_until_it_is_retried_or_discarded(application, ran, api):
     async with OrbitClient.from_environment(application.variables) as client:
         await client.submit("charge", "another", key="taken")

@@ -55,6 +55,7 @@ async def event_of(platform_dsn, task_id, kind="task.cancelled"):
     return (await named_rows(platform_dsn, query, task_id, kind))[0]["event_id"]
 
 
+@pytest.mark.oceanbase
 @pytest.mark.long
 async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     ran, join, api, node, receiver, platform_dsn

@@ -37,6 +37,7 @@ async def consumed(count: int, api: Api, platform: DSN, variables: dict[str, str
     return list(tasks)
 
 
+@pytest.mark.oceanbase
 async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:

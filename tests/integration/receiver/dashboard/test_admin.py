@@ -103,7 +103,7 @@ async def connections_of_pages(site):
     return row["n"]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_a_running_worker_follows_the_buttons(site, server):
     site.broken.touch()
     async with server.visitor("alice") as alice, site.working():

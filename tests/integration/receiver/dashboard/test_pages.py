@@ -26,11 +26,14 @@ from tests.support.receiver.celery_apps.failing_jobs import (
 )
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.older_mysql
+
 # ruff: noqa: F811 - the fixture
 
 MARKUP = '<img src=x onerror="alert(1)">'
 
 
+@pytest.mark.oceanbase
 async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk, ran):
     members = [echo.s(1).set(task_id="good"), charge.s(MARKUP).set(task_id="member")]
     await desk.send(
@@ -210,6 +213,7 @@ async def test_who_may_only_look_gets_no_button_and_changes_nothing(desk):
     assert not (await desk.task("one")).facts.is_revoked
 
 
+@pytest.mark.oceanbase
 async def test_wrong_input_gets_a_page(desk):
     statuses = {
         "nothing": 404,

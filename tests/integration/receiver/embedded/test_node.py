@@ -14,6 +14,8 @@ from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.embedded import APP, command_line, node_of
 from tests.support.receiver.fixtures.process import message
 
+pytestmark = pytest.mark.older_mysql
+
 CONNECTIONS = "SELECT COUNT(*) AS open FROM performance_schema.processlist WHERE user = %s"
 
 
@@ -28,6 +30,7 @@ async def until_ended(pid):
     await eventually(lambda: to_thread(is_alive, pid), lambda alive: not alive)
 
 
+@pytest.mark.older_mysql(ci=True)
 async def test_a_killed_node_is_started_again_and_ends_with_a_killed_worker(embedded):
     async with embedded.working("--processes") as worker:
         await charged(embedded, "before")

@@ -168,6 +168,7 @@ async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedd
         assert (await client.get("/tasks/orbit")).status_code == 200
 
 
+@pytest.mark.lowest
 async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(embedded):
     async with embedded.working("--http", ANY_PORT) as first, embedded.working("--http", ANY_PORT) as second:
         await charged(embedded, "paid")

@@ -20,6 +20,8 @@ from receiver.testing import make_event, run_tasks, submitted
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, app, flows, step, task  # noqa: F401
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 SCOPE = {"consumer_name": DEFAULT_NAME, "queue_id": QUEUE_ID}
 
 
@@ -105,6 +107,7 @@ async def test_a_cancellation_is_noticed_although_no_check_is_due(flows):
     assert [await flows.state(key) for key in ("last", "other")] == [("waiting", "closed"), WAITS]
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize(
     "damage",
     ["request = CONCAT(request, 'x')", """request = REPLACE(request, '["a"]', '[]')""", "request_bytes = 999999"],

@@ -3,9 +3,13 @@
 
 import itertools
 
+import pytest
+
 from receiver.flows.outcome import MemberReport
 from tests.integration.receiver.flows.test_races import chord, ending
 from tests.support.receiver.fixtures.joins import flows  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.older_mysql
 
 
 async def test_a_chord_that_has_sent_its_callback_leaves_no_blocked_row(flows):

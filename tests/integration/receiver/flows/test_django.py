@@ -5,6 +5,8 @@ import pytest
 
 from tests.integration.receiver.test_django_tasks import SITE, dsn, manage, site  # noqa: F401
 
+pytestmark = pytest.mark.older_mysql
+
 
 @pytest.mark.long
 async def test_the_sites_own_tests_pass(site):

@@ -26,7 +26,7 @@ from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.fixtures.joins import RELEASED, app, flows, step, task  # noqa: F401
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.older_mysql]
 
 ROWS = 100_000
 DIGITS = "(" + " UNION ALL ".join(f"SELECT {digit} AS d" for digit in range(10)) + ")"

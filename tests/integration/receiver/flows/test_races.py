@@ -24,6 +24,8 @@ from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, flows, 
 from toxiproxy.common.faults import CutBeforeCommit, DropCommitOk
 from toxiproxy.mysql.proxy import MySQLProxy
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 
 def ending(**parts):
     """Return the result of a Celery task with this end."""
@@ -81,6 +83,7 @@ async def test_a_member_that_reports_twice_counts_once(flows, join):
     assert await flows.state("last") == RELEASED
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize(("fault", "is_stored"), [(DropCommitOk(), True), (CutBeforeCommit(), False)])
 async def test_a_lost_commit_counts_and_releases_once(flows, join, fault, is_stored):
     run = flows.bench.dsns.run
@@ -131,6 +134,7 @@ async def test_a_member_that_ends_while_its_chord_is_written_counts(flows):
     assert await flows.state("last") == RELEASED
 
 
+@pytest.mark.oceanbase
 async def test_a_chord_is_released_in_any_order_of_a_replay_and_never_early(flows):
     lane = flows.lane()
     for order in itertools.permutations(range(3)):
@@ -154,6 +158,7 @@ async def test_a_failed_chord_is_announced_once_and_a_repair_releases_it(flows):
     assert [await flows.state(key) for key in ("last", failure_key("last"))] == [RELEASED, ("submitted", None)]
 
 
+@pytest.mark.oceanbase
 async def test_a_retry_counts_although_a_replay_brings_the_failure_later(flows):
     await flows.joined(task("a"), task("b"), task("last", "a", "b"))
     failure = await flows.event("a", "FAILED")
@@ -163,6 +168,7 @@ async def test_a_retry_counts_although_a_replay_brings_the_failure_later(flows):
     assert (await flows.state("last"), (await flows.result("a")).state) == (WAITS, "SUCCEEDED")
 
 
+@pytest.mark.oceanbase
 @pytest.mark.parametrize(("is_replayed", "state"), [(True, "refused"), (False, "waiting")])
 async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_is_replayed(flows, is_replayed, state):
     def derive(tx, _):
@@ -214,7 +220,10 @@ def cancel(key):
     return partial(step.cancel, key)
 
 
-@pytest.mark.parametrize("isolation", ["REPEATABLE READ", "READ COMMITTED"])
+@pytest.mark.oceanbase
+@pytest.mark.parametrize(
+    "isolation", [pytest.param("REPEATABLE READ", marks=pytest.mark.not_on_oceanbase), "READ COMMITTED"]
+)
 @pytest.mark.parametrize("holds", ["row", "revocation"])
 async def test_a_result_does_not_wait_for_an_application_that_then_wants_its_rows(flows, isolation, holds):
     counting, count = App(), "UPDATE tally SET number = number + 1 WHERE id = 1"
@@ -233,6 +242,7 @@ async def test_a_result_does_not_wait_for_an_application_that_then_wants_its_row
     assert (await flows.state("last"), await is_revoked(flows, "last")) == (RELEASED, holds == "revocation")
 
 
+@pytest.mark.oceanbase
 async def test_a_cancellation_during_the_release_holds(flows):
     await flows.joined(task("a"), task("last", "a"))
     a = await flows.event("a")
@@ -241,6 +251,7 @@ async def test_a_cancellation_during_the_release_holds(flows):
     assert (await flows.state("last"), await is_revoked(flows, "last")) == (RELEASED, True)
 
 
+@pytest.mark.oceanbase
 async def test_only_a_cancellation_of_this_task_outlasts_its_release(flows):
     await flows.commit(cancel("later"))
     await flows.joined(task("a"), task("last", "a"), task("later", "a"))
@@ -251,6 +262,7 @@ async def test_only_a_cancellation_of_this_task_outlasts_its_release(flows):
     assert [await is_revoked(flows, key) for key in ("last", "later")] == [True, False]
 
 
+@pytest.mark.oceanbase
 async def test_a_cancellation_does_not_reach_a_task_that_takes_the_key_of_a_released_one(flows):
     await flows.joined(task("a"), task("last", "a"))
     await flows.end("a")

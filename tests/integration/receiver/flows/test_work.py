@@ -15,6 +15,8 @@ from tests.support.receiver.apps.join_jobs import member, report
 from tests.support.receiver.fixtures.joins import HELD, flows  # noqa: F401
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 APP = "tests.support.receiver.apps.join_jobs:app"
 
 

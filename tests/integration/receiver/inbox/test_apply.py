@@ -21,7 +21,7 @@ from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
-pytestmark = pytest.mark.usefixtures("every_path")
+pytestmark = [pytest.mark.usefixtures("every_path"), pytest.mark.older_mysql]
 
 FIRST = Applied(applied=True, duplicate=False)
 STALE = Applied(applied=False, duplicate=False)
@@ -88,6 +88,7 @@ async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: 
         assert await store.apply(Event.parse(spelled)) == Applied(applied=True, duplicate=True)
 
 
+@pytest.mark.oceanbase
 async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(receiver: Bench) -> None:
     answers = await _apply_all(receiver, [an_event(1)] * 8)
     assert answers.count(FIRST) == 1
@@ -116,6 +117,7 @@ async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_o
     assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.oceanbase
 async def test_the_same_id_with_other_content_is_a_conflict_and_changes_nothing(receiver: Bench) -> None:
     store = receiver.store()
     first, other = an_event(1, result=1), an_event(1, version=9, result=2)
@@ -175,6 +177,7 @@ async def test_versions_grow_past_gaps_and_every_advance_is_counted(receiver: Be
     assert view["created_at"] < view["updated_at"]
 
 
+@pytest.mark.oceanbase
 async def test_two_first_events_of_one_new_task_at_once_lose_neither(receiver: Bench) -> None:
     for round_number in range(10):
         task = an_id(round_number, kind="c")
@@ -267,6 +270,7 @@ async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(recei
     assert list(await receiver.applied_flags()) == [an_id(1), an_id(3)]
 
 
+@pytest.mark.oceanbase
 async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Bench) -> None:
     lane = receiver.lane(name="first")
     holding, release = asyncio.Event(), asyncio.Event()
@@ -339,6 +343,7 @@ async def test_a_result_comes_back_digit_for_digit(receiver: Bench) -> None:
         assert row["event"] == given.text
 
 
+@pytest.mark.oceanbase
 async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: Bench) -> None:
     result = "[" + ",".join(f"{number}.10" for number in range(10_000_000, 10_021_000)) + "]"
     assert 240 * 1024 < len(result) < 256 * 1024

@@ -12,6 +12,8 @@ from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.handlers import shop_handler
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id
 
+pytestmark = pytest.mark.older_mysql
+
 RESTORED = 1_000_004
 
 

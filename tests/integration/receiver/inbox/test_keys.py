@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from receiver.inbox import statements
 from receiver.inbox.outcome import Applied
 from receiver.inbox.record import record_of
 from tests.support.receiver.fixtures.database import NAME, Bench
 from tests.support.wire.events import QUEUE, an_event, an_id
+
+pytestmark = pytest.mark.older_mysql
 
 LOOK_ALIKES = ("ab", "AB", "aB", "ab ", " ab", "áb", "a\u0301b", "ａb", "ab\x00", "ab\u200b", "ab\t", "ß", "ss")
 INBOX_KEY = ("consumer_name", "queue_id", "event_id")

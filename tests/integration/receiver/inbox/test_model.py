@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store
     from tests.support.database.servers import ReceiverDSNs
 
+pytestmark = pytest.mark.older_mysql
+
 
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))]
 EVERY_ANSWER = {

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import msgspec
+import pytest
 
 from receiver.records.queries import Queries
 from tests.support.receiver.fixtures.database import NAME
@@ -12,6 +13,8 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from tests.support.receiver.fixtures.database import Bench
+
+pytestmark = pytest.mark.older_mysql
 
 
 async def test_events_are_listed_also_if_a_number_is_too_large_for_mysql(receiver: Bench) -> None:

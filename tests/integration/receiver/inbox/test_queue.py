@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from tests.support.receiver.fixtures.database import Bench, Queue
 
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
+
 FIRST = Applied(applied=True, duplicate=False)
 KNOWN = Applied(applied=True, duplicate=True)
 SIZE = 8

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.store import Store
 
+pytestmark = pytest.mark.older_mysql
+
 
 async def test_a_newer_event_takes_two_commands_a_stale_one_six_a_duplicate_four_and_then_two(
     receiver: Bench,

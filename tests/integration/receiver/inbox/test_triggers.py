@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.store import Store
 
+pytestmark = pytest.mark.older_mysql
+
 BODIES = {
     "variable": "SET @seen = NEW.queue_id",
     "insert-id": "SET @seen = LAST_INSERT_ID(3)",

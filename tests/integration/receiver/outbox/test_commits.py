@@ -11,6 +11,8 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.receiver.fixtures.relays import WAITS, written_elsewhere  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.older_mysql
+
 
 @pytest.fixture
 async def has_gtids(application):

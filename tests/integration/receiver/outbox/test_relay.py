@@ -27,6 +27,7 @@ from tests.support.receiver.fixtures.relays import gap_locked, gate, is_claimed,
 from toxiproxy import DropCommitOk, End, MySQLProxy
 
 
+@pytest.mark.oceanbase
 @pytest.mark.long
 async def test_instances_share_a_backlog_of_small_and_large_tasks(application, platform_dsn):
     small, large = [f"small-{number}" for number in range(600)], ["large-1", "large-2", "large-3"]
@@ -45,6 +46,7 @@ async def test_instances_share_a_backlog_of_small_and_large_tasks(application, p
         assert not (await client.submit("charge", 0, key="small-1", labels={"shop": "北"}, priority=4)).created
 
 
+@pytest.mark.oceanbase
 async def test_open_transactions_hold_up_nothing_and_count_only_if_they_commit(application):
     await application.commit("locked")
     engine = create_async_engine(application.engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)

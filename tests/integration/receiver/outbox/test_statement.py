@@ -23,6 +23,8 @@ from receiver.outbox.request import Options
 from receiver.testing import QUEUE_ID, apply, make_event, submitted, submitted_sync
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
+pytestmark = pytest.mark.lowest
+
 ODD = {"text": "it's \\ 100% :name 结果 🙂 \0", "big": 10**30}
 
 
@@ -35,6 +37,7 @@ async def keys(receiver):
     return sorted(one.key for one in await submitted(dsn=receiver.dsns.run.render()))
 
 
+@pytest.mark.oceanbase
 async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connection(receiver, engine):
     other = create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
 
@@ -54,7 +57,15 @@ async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connectio
     assert {one.key: one.payload for one in found} == {f"commit-{number}": number for number in range(4)}
 
 
-@pytest.mark.parametrize(("charset", "mode"), [("utf8mb4", "TRADITIONAL"), ("latin1", ""), ("utf8mb3", "ANSI")])
+@pytest.mark.oceanbase
+@pytest.mark.parametrize(
+    ("charset", "mode"),
+    [
+        ("utf8mb4", "TRADITIONAL"),
+        pytest.param("latin1", "", marks=pytest.mark.not_on_oceanbase),
+        pytest.param("utf8mb3", "ANSI", marks=pytest.mark.not_on_oceanbase),
+    ],
+)
 def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset, mode):
     options = {"charset": charset, "sql_mode": mode}
     with create_engine(engine.url, poolclass=NullPool, connect_args=options).begin() as connection:
@@ -149,6 +160,7 @@ def test_a_huge_payload_is_refused_without_a_copy_of_its_objects():
         tracemalloc.stop()
 
 
+@pytest.mark.oceanbase
 def test_the_id_of_the_applications_last_row_stays(receiver):
     with engine_of(receiver.dsns.admin).begin() as connection:
         connection.execute(text("CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 17"))
@@ -227,6 +239,7 @@ def test_without_the_table_the_error_says_what_to_do(receiver_dsns):
         connection.execute(outbox.task("charge", {}, key="order-1"))
 
 
+@pytest.mark.oceanbase
 async def test_a_handlers_task_commits_with_its_event(receiver):
     async def chain(transaction, event):
         await transaction.execute(outbox.task("ship", {}, key=f"ship-{event.key}"))

@@ -44,6 +44,7 @@ async def states(quarantine: Quarantine) -> dict[str, QuarantineState]:
     return {entry.delivery_id: entry.state for entry in await quarantine.list_entries()}
 
 
+@pytest.mark.oceanbase
 async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: Bench) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
@@ -59,6 +60,7 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
     assert await quarantine.read(entry.delivery_id) == (entry, an_event(1).text)
 
 
+@pytest.mark.oceanbase
 async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))

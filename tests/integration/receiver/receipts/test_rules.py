@@ -5,11 +5,15 @@ from asyncio import to_thread
 from secrets import token_urlsafe
 from subprocess import run
 
+import pytest
+
 from receiver.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.django_celery.site import PACKAGE
 from tests.support.django_once.site import DRIVER
 from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.mysqlclient
 
 PYTEST = "import django, pytest, sys; django.setup(); sys.exit(pytest.main(sys.argv[1:]))"
 OPTIONS = ("-q", "--tb=short", "--noconftest", "-c", "/dev/null", "--rootdir", ROOT, "-p", "no:cacheprovider")

@@ -33,6 +33,7 @@ async def test_without_an_event_there_is_nothing_to_commit(receiver: Bench) -> N
     assert len(await receiver.inbox()) == 1
 
 
+@pytest.mark.oceanbase
 async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1))
     before, release = await receiver.inbox(), asyncio.Event()

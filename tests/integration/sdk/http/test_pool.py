@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing, suppress
 
+import pytest
+
 from orbit.sdk import Credentials, OrbitClient, Secret
 from orbit.sdk.http.transport import CONNECTIONS
+
+pytestmark = pytest.mark.lowest
 
 
 async def test_all_connections_can_be_used_after_calls_were_cancelled() -> None:

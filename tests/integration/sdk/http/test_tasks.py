@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.fixture
 async def client(node: Node, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[OrbitClient]:

@@ -25,6 +25,8 @@ from tests.support.suspension import suspend
 from tests.support.timeouts import fast_forward
 from tests.support.wire.tls import Authority
 
+pytestmark = pytest.mark.lowest
+
 TOKEN = Secret("orbit_canary_6e1d2c3b5a69788796a5b4c3d2e1f003")
 NAME = "pulse.events.v1"
 WAIT_S = 20.0

@@ -19,6 +19,8 @@ from orbit.sdk.session.conversation import Conversation
 from tests.support.timeouts import time_out
 from tests.support.wire.fake_orbit import Cut, FakeOrbit, Ignore, Refuse
 
+pytestmark = pytest.mark.lowest
+
 WAIT_S = 20.0
 
 

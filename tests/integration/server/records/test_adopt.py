@@ -17,7 +17,7 @@ from tests.support.platform.embedded_schema import ORBIT_ADMIN, embedded, interr
 from tests.support.platform.layout import separate_only
 from tests.support.platform.shapes import ask, shape
 
-pytestmark = [separate_only, pytest.mark.long]
+pytestmark = [separate_only, pytest.mark.long, pytest.mark.older_mysql]
 
 FILL = """
 import asyncio, os

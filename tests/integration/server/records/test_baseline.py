@@ -22,7 +22,7 @@ from tests.support.platform.nodes import NodeProcess
 from tests.support.platform.shapes import ask, shape
 from tests.support.sdk.runners import counted, quick, running
 
-pytestmark = separate_only
+pytestmark = [separate_only, pytest.mark.older_mysql]
 
 OWN_TABLES = ("tasks", "events", "schedules", "alembic_version")
 DERIVED = {"start_before", "key_turn", "in_window", "phase"}

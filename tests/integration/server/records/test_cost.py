@@ -9,6 +9,8 @@ from orbit.server.records import browse, depths, replay, retention, task_reads
 from orbit.server.records.tables import tasks
 from tests.support.platform.deliveries import Shop, open_node
 
+pytestmark = pytest.mark.older_mysql
+
 AT = datetime.fromisoformat("2020-01-01")
 MIDDLE = "8" + "0" * 31
 

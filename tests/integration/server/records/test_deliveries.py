@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.older_mysql(ci=True)
+
 
 # State, attempts, how many.
 KINDS = [

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 BUDGET_S = 10.0
 LARGE = '"' + "ä" * (125 * 1024) + '"'
 
@@ -304,6 +306,7 @@ PLANS: list[tuple[str, Statement, dict[str, Any], dict[str, tuple[str, int]]]] =
 ]
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize(("what", "statement", "parameters", "expected"), PLANS, ids=[plan[0] for plan in PLANS])
 async def test_a_lookup_reads_by_its_index(
     filled: LanePool,

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
-pytestmark = separate_only
+pytestmark = [separate_only, pytest.mark.lowest, pytest.mark.older_mysql]
 
 
 @contextmanager

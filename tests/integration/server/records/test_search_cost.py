@@ -14,6 +14,8 @@ from tests.integration.server.records.test_cost import add_tasks, node  # noqa: 
 from tests.support.database import admin
 from tests.support.platform.deliveries import Shop
 
+pytestmark = pytest.mark.older_mysql
+
 # ruff: noqa: F811 - the fixture
 
 AGO = "UTC_TIMESTAMP(6) - INTERVAL 1 HOUR - INTERVAL n SECOND"

@@ -14,6 +14,8 @@ from tests.integration.server.web.pages.test_figures import page_of
 from tests.support.database import admin
 from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 BACK_TO_0044 = (
     f"DROP INDEX ix_worker_instances_session ON {worker_instances}",
     f"ALTER TABLE {worker_instances} DROP COLUMN name, DROP COLUMN host, DROP COLUMN pid, DROP COLUMN queue_names",

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
 
+pytestmark = pytest.mark.lowest
+
 WAIT_S = 20.0
 HEAD_S, BODY_S = 111.0, 222.0
 MIB = 1024 * 1024

@@ -294,7 +294,9 @@ FLOODS: Final = {
 }
 
 
-@pytest.mark.parametrize("what", FLOODS)
+@pytest.mark.parametrize(
+    "what", [pytest.param(what, marks=pytest.mark.lowest if "endless pings" in what else ()) for what in FLOODS]
+)
 @pytest.mark.long
 async def test_connections(impatient: NodeProcess, credentials: dict[str, Any], what: str) -> None:
     chosen = FLOODS[what]

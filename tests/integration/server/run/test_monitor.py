@@ -27,6 +27,8 @@ from tests.support.receiver.fixtures.process import cancelled_task, subscribe
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 
 def queue_of(credentials: dict[str, Any]) -> str:
     return "/".join(credentials[part] for part in ("namespace", "environment", "queue"))
@@ -100,6 +102,7 @@ async def test_without_a_database_the_rest_is_still_there() -> None:
     assert "orbit_overdue_seconds" not in metrics
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize("statement", [depths.TASKS, depths.DELIVERIES, depths.OVERDUE])
 async def test_no_question_reads_a_whole_table_of_tasks_or_deliveries(platform_dsn: DSN, statement: Any) -> None:
     (row,) = await named_rows(platform_dsn, f"EXPLAIN FORMAT=TREE {statement.sql().decode()}")

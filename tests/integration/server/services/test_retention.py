@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 TABLES = ("tasks", "events", "attempts", "deliveries", "evidence", "worker_receipts", "operations", "worker_instances")
 
 

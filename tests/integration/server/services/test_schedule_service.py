@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
 
+pytestmark = pytest.mark.oceanbase
+
 HOUR = timedelta(hours=1)
 
 
@@ -253,6 +255,7 @@ async def test_an_outage_postpones_no_schedule(node: Node, api: Api, errno: int)
     assert [key[0] for key in await keys(node, api)] == list("abc")
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_locked_queue_stops_no_other(node: Node, api: Api, platform_dsn: DSN) -> None:
     await declare(api)
     await fill_page(node, api)

@@ -16,6 +16,8 @@ from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
 from toxiproxy import DropCommitOk, End, MySQLProxy
 
+pytestmark = pytest.mark.oceanbase
+
 PLAIN = """
     SELECT TO_SECONDS(updated_at) DIV {0}, handler, t.state, COUNT(*), COUNT(started_at),
         SUM(IF(attempt_count, MOD(RIGHT(task_id, 12), 5) * 1000, 0)),

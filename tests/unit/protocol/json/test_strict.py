@@ -197,6 +197,7 @@ REFUSED: list[tuple[bytes, int, str]] = [
 ]  # fmt: skip
 
 
+@pytest.mark.lowest
 @pytest.mark.parametrize(("data", "offset", "reason"), REFUSED, ids=[repr(data[:40]) for data, _, _ in REFUSED])
 def test_refuses_and_says_where_and_why(data: bytes, offset: int, reason: str) -> None:
     with pytest.raises(InvalidJSON) as caught:

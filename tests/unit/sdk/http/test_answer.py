@@ -9,6 +9,8 @@ import pytest
 from orbit.sdk.errors import HTTPError, InvalidResponse
 from orbit.sdk.http.answer import foreign, refusal, retry_after_s
 
+pytestmark = pytest.mark.lowest
+
 DATE = "Thu, 17 Dec 2026 06:00:00 GMT"
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from orbit.sdk import Credentials, InvalidConfiguration, OrbitClient
 
+pytestmark = pytest.mark.lowest
+
 TOKEN = "orbit_canary_4f1d2c3b5a69788796a5b4c3d2e1f001"
 QUEUE = "a" * 32
 CONTENT: dict[str, Any] = {

@@ -13,6 +13,8 @@ from websockets.uri import parse_uri
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint, tls_context
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.mark.parametrize(
     ("url", "base", "websocket"),

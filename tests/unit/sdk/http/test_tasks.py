@@ -18,6 +18,8 @@ from orbit.sdk import Credentials, HTTPError, InvalidRequest, OrbitClient, TaskS
 from tests.support.platform.spans import Spans
 from tests.unit.sdk.test_client import TASK
 
+pytestmark = pytest.mark.lowest
+
 QUEUE = "a" * 32
 SUBMIT = "/v1/tasks/batch/submit"
 READ = "/v1/tasks/batch/read"

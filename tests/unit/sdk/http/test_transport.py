@@ -24,6 +24,8 @@ from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.http.transport import CONNECTIONS, HTTP, RESPONSE_BYTES, check_operation_key
 from tests.support.suspension import suspend
 
+pytestmark = pytest.mark.lowest
+
 TOKEN = "orbit_canary_5e1d2c3b5a69788796a5b4c3d2e1f002"
 
 

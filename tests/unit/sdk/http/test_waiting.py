@@ -29,6 +29,8 @@ from tests.unit.sdk.test_client import ID, QUEUE, TASK
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+pytestmark = pytest.mark.lowest
+
 WAIT_S = 20.0
 
 

@@ -13,6 +13,8 @@ import pytest
 
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX, class_name, details, is_a, line_of, members
 
+pytestmark = pytest.mark.lowest
+
 HERE = __file__
 
 

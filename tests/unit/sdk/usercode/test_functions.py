@@ -10,6 +10,8 @@ import pytest
 
 from orbit.sdk.usercode.functions import returns_nothing, yields
 
+pytestmark = pytest.mark.lowest
+
 
 def nothing(one: Any) -> None: ...
 

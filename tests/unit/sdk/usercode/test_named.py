@@ -6,6 +6,8 @@ import pytest
 
 from orbit.sdk.usercode.named import NotFound, load_named
 
+pytestmark = pytest.mark.lowest
+
 
 @pytest.fixture
 def said(tmp_path, monkeypatch):

@@ -17,6 +17,8 @@ from orbit.protocol.limits import Limits
 from orbit.sdk.testing import FakePlatform
 from orbit.sdk.usercode.results import TooLarge, Unfit, payload_of, text_of
 
+pytestmark = pytest.mark.lowest
+
 NAN: Final = float("nan")
 
 

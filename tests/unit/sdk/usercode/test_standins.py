@@ -18,6 +18,8 @@ from orbit.protocol.json.decoding import Decoder
 from orbit.sdk.usercode.results import payload_of
 from receiver.outbox.request import build_row
 
+pytestmark = pytest.mark.lowest
+
 NOON = dt.datetime(2026, 1, 2, 12, tzinfo=dt.UTC)
 
 

@@ -10,6 +10,8 @@ import pytest
 from orbit.protocol.errors import InvalidValue
 from orbit.server.decide.recurrence import Cron, Interval
 
+pytestmark = pytest.mark.lowest
+
 BERLIN, NEW_YORK, LORD_HOWE = "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"
 MINUTE = timedelta(minutes=1)
 

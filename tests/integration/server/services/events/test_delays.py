@@ -20,6 +20,8 @@ from tests.support.database.lanes import closing, undone
 from tests.support.platform.deliveries import BUDGET_S, Shop, event_text, open_node, proofs, words
 from tests.support.platform.nodes import PATIENT
 
+pytestmark = pytest.mark.oceanbase
+
 HOUR_MS = 3_600_000
 LATER = Delay(HOUR_MS, "broken")
 CONSUMER = "c" * 32
@@ -162,6 +164,7 @@ async def test_retries_do_not_keep_a_lost_delivery_waiting(shop):
     assert (await shop.claim(subscription))[0].proof.delivery_id == lost
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_claim_examines_no_more_rows_with_10_000_failures_than_with_100(shop):
     async def reads():
@@ -252,6 +255,7 @@ async def test_a_retry_only_counts_as_waiting_from_when_it_is_due(shop):
     assert 60 < depth.pending_s < 3_000
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_checkpoint_passes_more_failures_than_it_can_name_and_misses_none(shop):
     subscription = await shop.subscribe()

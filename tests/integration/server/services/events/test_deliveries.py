@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from orbit.server.platform import Platform
 
+pytestmark = pytest.mark.oceanbase
+
 T = TypeVar("T")
 
 
@@ -516,6 +518,7 @@ async def test_a_paused_subscription_collects_and_gives_nothing_out_until_it_is_
     assert len(await shop.claim(subscription)) == 2
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_full_batch_takes_eight_statements(platform: Platform, platform_dsn: DSN, mysql: MySQLServer) -> None:
     """The most that an event from a backlog may cost is half a statement, on both sides together."""
     shop = replace(await Shop.open(platform, platform_dsn), remembers=True)

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 ALL_TYPES = [one.value for one in EventType]
 BUDGET_S = 10.0
 
@@ -148,6 +150,7 @@ async def test_a_paused_subscription_collects_and_both_ways_may_be_repeated(api:
     assert len(await deliveries(node, subscription["subscription_id"])) == 1
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_an_event_goes_to_as_many_subscriptions_as_there_may_be(api: Api, node: Node) -> None:
     made = [(await api.subscribe(event_types=["task.submitted"])).json() for _ in range(64)]
@@ -158,6 +161,7 @@ async def test_an_event_goes_to_as_many_subscriptions_as_there_may_be(api: Api, 
         assert len(await deliveries(node, subscription["subscription_id"])) == 1
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_the_65th_subscription_of_a_namespace_is_refused_whoever_asks(
     api: Api, node: Node, credentials: dict[str, Any], platform_dsn: DSN

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 
 @pytest.fixture
 async def floor(node: Node, api: Api) -> AsyncIterator[Floor]:

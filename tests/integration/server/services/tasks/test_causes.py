@@ -20,6 +20,8 @@ from orbit.sdk import (
 )
 from tests.support.platform.nodes import fresh_credentials
 
+pytestmark = pytest.mark.oceanbase
+
 HERE = "tests/integration/server/services/tasks/test_causes.py"
 
 

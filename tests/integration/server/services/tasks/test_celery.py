@@ -19,6 +19,8 @@ from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.support.database import admin
 from tests.support.platform.nodes import fresh_credentials
 
+pytestmark = pytest.mark.oceanbase
+
 
 @pytest.fixture
 async def client(node, credentials):
@@ -82,6 +84,7 @@ async def test_another_application_does_not_find_it(client, node, platform_dsn):
         assert await find_task(stranger, "order-17") is None
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_task_from_before_the_migration_is_found_before_and_after_it(client, mysql, platform_dsn):
     root = mysql.admin.with_database(platform_dsn.database)
@@ -103,6 +106,7 @@ async def test_only_due_tasks_are_counted(client):
     assert [(one.handler, one.count) for one in (await client.count_due_tasks()).kinds] == [("mail", 3)]
 
 
+@pytest.mark.not_on_oceanbase
 async def test_both_use_their_indexes(client, credentials, platform_dsn):
     await send(client, "order-17")
     values = {"member": '"id":"order-17"', "queue_id": credentials["queue_id"], "application_id": None}

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 
 @pytest.fixture
 async def floor(node: Node, api: Api) -> AsyncIterator[Floor]:
@@ -384,6 +386,7 @@ async def test_the_events_are_the_texts_that_consumers_get(floor: Floor, node: N
     assert answer.text == '{"events":[' + ",".join(text for (text,) in texts) + "]}"
 
 
+@pytest.mark.not_on_oceanbase
 async def test_listing_reads_one_range_of_one_index_and_sorts_nothing(node: Node, floor: Floor) -> None:
     for _ in range(3):
         await floor.under_review()

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
 
+pytestmark = pytest.mark.lowest
+
 RESULTS = ["task.succeeded", "task.failed", "task.cancelled", "task.needs_review"]
 
 

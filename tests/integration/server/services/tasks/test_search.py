@@ -16,6 +16,8 @@ from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.support.database import admin
 from tests.support.receiver.fixtures.process import subscribe
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 COPIED = (
     "namespace_id, application_id, queue_id, handler_version, payload_version, payload, recovery_safety,"
     " task_timeout_ms, retry_max_attempts, retry_initial_delay_ms, retry_max_delay_ms, attempt_timeout_ms, version,"

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from tests.support.platform.workshop import Hand
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 T = TypeVar("T")
 
 
@@ -698,6 +700,8 @@ async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platf
     assert read[0] == read[1] < 600
 
 
+@pytest.mark.not_on_oceanbase
+@pytest.mark.older_mysql(ci=True)
 async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=1_000, key=None)
     heads = search_sql.heads_text([(("text.normalize", "v1", "v1"), "key")])
@@ -749,6 +753,7 @@ def own_dsn(mysql):
         yield dsn
 
 
+@pytest.mark.not_on_oceanbase
 async def test_looks_go_by_their_indexes_where_a_skip_scan_seems_cheaper(own_dsn):
     """It seems so for a small queue beside a larger one, and would read all tasks that wait for the key."""
     node = open_node(own_dsn)

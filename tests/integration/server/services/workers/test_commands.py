@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from tests.support.platform.workshop import Hand
 
+pytestmark = pytest.mark.oceanbase
+
 RETRIES = {"max_attempts": 3, "initial_delay_ms": 1, "max_delay_ms": 1}
 S = timedelta(seconds=1)
 

@@ -24,6 +24,8 @@ from tests.support.database.lanes import undone
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import report
 
+pytestmark = pytest.mark.oceanbase
+
 # ruff: noqa: F811 - the fixtures
 
 
@@ -33,6 +35,7 @@ async def claim_in(tx, hand):
     return [assignment.task.task_id for assignment in claimed.assignments]
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize("left", [0, 1, 5])
 async def test_a_claim_only_keeps_the_locks_of_the_rows_that_it_takes(shop, platform, mysql, statements, left):
     """Another lock would hold up a report. One in a secondary index could deadlock with a cancellation."""

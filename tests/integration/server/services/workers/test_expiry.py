@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
 
+pytestmark = pytest.mark.oceanbase
+
 RETRIES = {"max_attempts": 2, "initial_delay_ms": 1_000, "max_delay_ms": 1_000}
 BATCH = 4
 

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from orbit.server.platform import Platform
 
+pytestmark = pytest.mark.oceanbase
+
 MANY = 8
 
 
@@ -294,6 +296,7 @@ async def test_starts_of_a_group_keep_the_limit_of_their_window(shop: Workshop, 
     assert await shop.sql("SELECT starts FROM queue_starts WHERE queue_id = :id", id=shop.queue_id) == [(4,)]
 
 
+@pytest.mark.not_on_oceanbase
 async def test_the_tasks_of_a_busy_worker_cost_few_statements(
     shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer
 ) -> None:
@@ -315,6 +318,7 @@ async def test_the_tasks_of_a_busy_worker_cost_few_statements(
     assert counted.total() <= 11, counted
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_task_in_a_group_of_eight_costs_few_statements(
     shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,6 +22,8 @@ from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
 from tests.support.wire.worker_client import report
 
+pytestmark = pytest.mark.oceanbase
+
 # ruff: noqa: F811 - the fixture
 
 BULK, MAIL = kinds(2)
@@ -69,6 +71,7 @@ async def test_a_worker_is_listed_with_its_tasks_until_it_has_drained_or_its_ses
     assert [one.name for one in (await listed(shop)).workers] == [""]
 
 
+@pytest.mark.not_on_oceanbase
 async def test_workers_that_have_ended_cost_the_list_nothing(shop):
     hand = await hire(shop)
     (row,) = await shop.table("worker_instances", instance_id=hand.session.instance_id)
@@ -164,6 +167,7 @@ async def test_a_waiting_worker_is_handed_no_paused_task_and_none_that_overtakes
     assert len(await hand.claim()) == 3
 
 
+@pytest.mark.not_on_oceanbase
 async def test_a_paused_backlog_adds_no_reads_for_each_of_its_tasks(shop, platform_dsn):
     costs = []
     for count in (100, 3000):

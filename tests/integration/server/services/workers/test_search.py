@@ -21,6 +21,8 @@ from tests.support.platform.handoff import idle
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Workshop
 
+pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
+
 # A shortlist lasts until it is used up, so that no test depends on the machine's speed.
 LASTING = Limits(node_poll_s=3_600, node_rest_s=3_600)
 FILL = (
@@ -104,7 +106,7 @@ async def cost(shop, platform_dsn, capabilities, number, capacity, *, foreign=0)
         (ONE_KIND, 1, 2_000),
         (SPREAD, 1, 2_000),
         *(
-            pytest.param(number, capacity, foreign, marks=pytest.mark.long)
+            pytest.param(number, capacity, foreign, marks=[pytest.mark.long, pytest.mark.not_on_oceanbase])
             for number in (ONE_KIND, SPREAD, IN_BURSTS)
             for capacity, foreign in ((1, 0), (8, 50_000), (16, 0))
         ),
@@ -297,6 +299,8 @@ async def test_tasks_with_keys_are_found_among_many_kinds(shop, backlog):
     assert [one.task.task_id for one in await hand.claim()] == ids
 
 
+@pytest.mark.not_on_oceanbase
+@pytest.mark.older_mysql(ci=True)
 async def test_the_searches_read_their_indexes_in_order(shop):
     await fill(shop, 2_000, SPREAD)
     kind, queue = ("h100", "v1", "v1"), {"queue_id": shop.queue_id}

@@ -80,7 +80,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
 
 
 def test_the_file_in_the_repository_is_current() -> None:
-    """`make openapi` writes it again."""
+    """`nox -s openapi` writes it again."""
     assert (ROOT / "docs" / "openapi.json").read_text("utf-8") == text(ENDPOINTS)
 
 

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 
 async def pause(api: Api, queue_id: str | None = None) -> Any:
     """POST …/pause without a body."""

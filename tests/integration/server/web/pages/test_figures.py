@@ -19,6 +19,8 @@ from tests.support.browser import watched
 from tests.support.database.admin import sql
 from tests.support.platform.history import add_ended
 
+pytestmark = pytest.mark.oceanbase
+
 HOSTILE = {"exception": "<img>", "line": "<script>alert(1)</script>'; $(echo run) `echo run` \"x.py:7"}
 CAUSE = f"{HOSTILE['exception']} at {HOSTILE['line']}"
 REVIEW = "'NEEDS_REVIEW'"
@@ -53,6 +55,7 @@ async def shell(command):
     return (await process.communicate())[0].decode().splitlines()
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_hostile_cause_stays_text_on_each_page_and_in_the_shell(node, platform_dsn, api, model, chromium):
     await add_ended(platform_dsn, model, range(3), state=REVIEW, handler="'mail'", said=HOSTILE)
@@ -102,6 +105,7 @@ async def test_a_replaced_task_is_no_problem_and_offers_no_choice(node, platform
     assert "Everything works" in await page_of(node, platform_dsn)
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_new_review_is_seen_behind_many_replaced_tasks(node, platform_dsn, api, model):
     await add_ended(platform_dsn, model, range(causes.COUNTED + 1), state=REVIEW, ago_s="n")
@@ -123,6 +127,7 @@ async def test_the_overview_has_a_handler_s_outcomes_and_times(node, platform_ds
     assert "day 34 2 2 2 2 s / 4 s 2 s / 2 s" in text
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_of_many_handlers_those_with_failures_are_shown(node, platform_dsn, model):
     await add_ended(platform_dsn, model, range(400), handler="CONCAT('handler', n)")
@@ -134,6 +139,7 @@ async def test_of_many_handlers_those_with_failures_are_shown(node, platform_dsn
     assert f"that are not shown: {400 - sums.HANDLERS}." in page
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_the_rows_that_are_read_do_not_grow_with_the_history(node, platform_dsn, api, model):

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.oceanbase
+
 
 BAD = "<script>document.title = 'broken'</script>"
 
@@ -93,6 +95,7 @@ async def reviewed_task(api: Api, dsn: DSN, **given: Any) -> str:
     return task_id
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> None:
     """The images in docs/operations.md show a queue with a task that needs a review, and this task."""
@@ -140,6 +143,7 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         await browser.keep("task-page")
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_a_queue_leads_to_all_its_schedules(
     node: Node, platform_dsn: DSN, credentials: dict[str, Any], chromium: Browser, monkeypatch: pytest.MonkeyPatch
@@ -175,6 +179,7 @@ async def test_a_queue_leads_to_all_its_schedules(
         await client.delete_schedule("nightly")
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
     node: Node, platform_dsn: DSN, api: Api, chromium: Browser
@@ -238,6 +243,7 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
     assert sorted(found) == sorted(submitted)
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_it_works_on_a_phone_without_scripts(node: Node, platform_dsn: DSN, api: Api, chromium: Browser) -> None:
     subscription_id = await subscribe(api)
@@ -255,6 +261,7 @@ async def test_it_works_on_a_phone_without_scripts(node: Node, platform_dsn: DSN
         await browser.page.get_by_role("heading", name=f"Task {task_id}").wait_for()
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_an_outage_of_the_database_is_explained(node: Node, chromium: Browser) -> None:
     with refusing_database("hunter22") as nowhere:
@@ -274,6 +281,7 @@ async def test_an_outage_of_the_database_is_explained(node: Node, chromium: Brow
 STATEMENTS = {name: one for name, one in vars(browse).items() if isinstance(one, Statement)}
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize("name", STATEMENTS)
 async def test_no_question_reads_a_whole_table(platform_dsn: DSN, api: Api, name: str) -> None:
     if name in {"STUCK", "RETRIES"}:  # of a table that it believes to be almost empty, MySQL reads no range
@@ -291,6 +299,7 @@ async def test_no_question_reads_a_whole_table(platform_dsn: DSN, api: Api, name
     ), plan
 
 
+@pytest.mark.not_on_oceanbase
 @pytest.mark.long
 async def test_controls_of_direction_reverse_nothing(
     node: Node, platform_dsn: DSN, api: Api, chromium: Browser

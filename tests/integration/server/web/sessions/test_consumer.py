@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sandbox import MySQLServer
 
+pytestmark = pytest.mark.lowest
+
 
 class Scene:
     """One credential's subscription to task.submitted on one node."""

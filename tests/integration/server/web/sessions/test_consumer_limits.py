@@ -55,6 +55,7 @@ async def say(connection: ClientConnection, name: str, body: dict[str, Any], ses
     await connection.send(json.dumps(frame))
 
 
+@pytest.mark.lowest
 @pytest.mark.long
 async def test_a_consumer_that_does_not_read_is_given_up_and_holds_nothing_of_the_node(
     platform_dsn: DSN, credentials: dict[str, Any]

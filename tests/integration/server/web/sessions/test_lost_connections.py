@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.server.web.sessions.service import Push
 
+pytestmark = pytest.mark.lowest
+
 CONSUMERS = 6
 CONNECTIONS = 25
 LEASED = "SELECT delivery_id, epoch FROM deliveries WHERE subscription_id = :id AND state = 'LEASED'"

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.lowest
+
 
 class Passing:
     """The frames that passed through the SDK's channels, each checked as it passes."""

@@ -1,4 +1,4 @@
-"""The dashboard is readable in the usual themes of Django's admin. `make test-themes` installs them, and runs this."""
+"""The dashboard is readable in the usual themes of Django's admin. `nox -s themes` installs them, and runs this."""
 
 from itertools import product
 
@@ -6,14 +6,12 @@ import pytest
 
 from tests.integration.receiver.dashboard.test_admin_browser import enter, site  # noqa: F401 - a fixture
 from tests.support.browser import watched
-from tests.support.checkout import ROOT
 from tests.support.django_admin.site import PASSWORD, TASKS
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import charge, echo, ship
 
 # ruff: noqa: F811 - the fixture
 
-THEMES = ROOT / ".cache/themes"
 SCHEMES = ("light", "dark")
 SWITCHES = {
     "": "scheme => { document.documentElement.dataset.theme = scheme }",
@@ -58,7 +56,7 @@ async def tasks(site):
 async def test_each_page_is_readable_and_follows_the_themes_switch(site, tasks, chromium, theme):
     wrong = {}
     async with (
-        site.served("threads", SITE_THEME=theme, PYTHONPATH=str(THEMES)) as server,
+        site.served("threads", SITE_THEME=theme) as server,
         watched(chromium, viewport={"width": 1280, "height": 800}) as tab,
     ):
         await tab.open(f"{server.url}/admin/")

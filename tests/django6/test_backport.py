@@ -1,4 +1,4 @@
-"""`django.tasks` beside its backport. Only `make test-django` runs this file, with Django 6 in SITE_PYTHON."""
+"""`django.tasks` beside its backport. `nox -s django6` runs this file, with Django 6 in SITE_PYTHON."""
 
 import sys
 

@@ -1,15 +1,17 @@
 """Today's backend for `django.tasks` reads and runs what that of each release has stored."""
 
 import json
+import os
 from dataclasses import replace
 
 import pytest
 
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, for_programs, since
 
-PYTHON = TODAY.root / ".cache/django-newest/bin/python"
+PYTHON = os.environ.get("SITE_PYTHON")
+"""One with Django 6."""
 
 pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_APP)), indirect=True)
 
@@ -23,7 +25,7 @@ def tell(site, *arguments):
 @pytest.fixture(scope="module")
 def results(release, mysql, tmp_path_factory):
     """What `get_result` says with the release, after the upgrade, and after today's `receiver work`."""
-    assert PYTHON.exists(), "Django 6 is not installed; run: make compat"
+    assert PYTHON, "this needs an environment with Django 6; run: make compat"
     with Installation(release, mysql, tmp_path_factory.mktemp("django")) as site:
         released = tell(site)
         ids = {name: one["id"] for name, one in released.items()}

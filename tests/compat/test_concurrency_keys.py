@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.compat.check_open_flows import UNFINISHED, UNSTORED, wait_for_none
 from tests.compat.embedded import EmbeddedShop
 from tests.compat.releases import FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
+from tests.compat.test_open_flows import UNFINISHED, UNSTORED, wait_for_none
 
 PROGRAM = PROGRAMS / "keyed_shop.py"
 KINDS = ("text", "int", "uuid", "digest", "int enum", "str enum", "call")

@@ -4,10 +4,10 @@ import httpx
 import pytest
 
 from orbit.sandbox.mysql.ports import free_port
-from tests.compat.check_app import prepare
-from tests.compat.check_queue_names import LAST_WITHOUT_NAMES
 from tests.compat.installation import Installation
 from tests.compat.releases import TODAY
+from tests.compat.test_app import prepare
+from tests.compat.test_queue_names import LAST_WITHOUT_NAMES
 from tests.support.processes.waiting import wait_until
 
 

@@ -1,6 +1,6 @@
 """To the plugins of Django and SQLAlchemy, a handler's transaction is the same as the framework's own.
 
-The plugins have an environment of their own, so `make test-django` runs this file, and its name keeps `make test` away.
+The plugins have an environment of their own, which `nox -s plugins` builds.
 """
 
 import functools
@@ -14,7 +14,7 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.plugins import SITES
 
-PYTHON = ROOT / ".cache/plugins/bin/python"
+PYTHON = os.environ.get("SITE_PYTHON")
 SITE_OF = {plugin: site for site, plugins in SITES.items() for plugin in plugins}
 CACHES = ("cachalot", "cacheops", "dogpile")
 FILES = ("cleanup", "sqlalchemy_file", "depot")
@@ -27,7 +27,7 @@ either_outcome = pytest.mark.parametrize("committed", [True, False], ids=["commi
 @pytest.fixture(scope="module")
 def observe(mysql, tmp_path_factory):
     """Returns what a scenario of tests/support/plugins/scenarios.py observes. Each runs only once."""
-    assert PYTHON.exists(), "the plugins are not installed; run: make test-plugins"
+    assert PYTHON, "this needs an environment with the plugins; run: nox -s plugins"
 
     @functools.cache
     def process_of(site):

@@ -28,7 +28,7 @@ PUBLIC = (
 )
 # The releases disagree about the fifth argument. Sandbox accepts both, which its signature cannot show.
 HANDLED = {"a225e8d": {"orbit.sandbox.stack.Sandbox.__init__: Positional parameter was moved: credentials_file"}}
-# Both were raised on purpose. check_upgrade.py shows that a subscription with the earlier window is found again.
+# Both were raised on purpose. test_upgrade.py shows that a subscription with the earlier window is found again.
 HANDLED["a9db0ec"] = {
     f"orbit.protocol.limits.Limits.__init__: Parameter default was changed: {name}"
     for name in ("delivery_batch", "window_default")

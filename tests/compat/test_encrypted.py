@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.compat.check_flows import ALL_QUEUES, BACKEND, UNACKNOWLEDGED, do, shop, with_next  # noqa: F401 - a fixture
 from tests.compat.releases import FIRST_EMBEDDED, TODAY
+from tests.compat.test_flows import ALL_QUEUES, BACKEND, UNACKNOWLEDGED, do, shop, with_next  # noqa: F401 - a fixture
 from tests.support.database.revealing import OLD_KEY
 
 # ruff: noqa: F811 - the fixture

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.compat.check_open_flows import SECRET, UNFINISHED, UNSTORED, tables_with_the_secret, wait_for_none
 from tests.compat.embedded import EmbeddedShop
 from tests.compat.releases import FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
+from tests.compat.test_open_flows import SECRET, UNFINISHED, UNSTORED, tables_with_the_secret, wait_for_none
 from tests.support.database.revealing import OLD_KEY
 
 PROGRAM = PROGRAMS / "open_imports.py"

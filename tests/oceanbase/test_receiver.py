@@ -1,4 +1,4 @@
-"""What only holds on seekdb. `make test-oceanbase` runs this file."""
+"""What only holds on seekdb. `nox -s oceanbase` runs this file."""
 
 from __future__ import annotations
 
@@ -34,6 +34,8 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import variables_without_orbit
 from tests.support.wire.events import QUEUE, an_event, an_id
+
+pytestmark = pytest.mark.oceanbase
 
 RULE = "enable_early_lock_release"
 SCOPE = {"consumer_name": NAME, "queue_id": QUEUE}

@@ -1,4 +1,4 @@
-"""What only holds for the platform on seekdb. `make test-oceanbase` runs this file last."""
+"""What only holds for the platform on seekdb. `nox -s oceanbase` runs this file last."""
 
 import asyncio
 import re
@@ -22,6 +22,8 @@ from tests.support.database.oceanbase import SENT
 from tests.support.database.seekdb import alone, seekdb
 from tests.support.platform.embedded_schema import ORBIT_ADMIN, embedded, own_database
 from tests.support.processes.waiting import eventually
+
+pytestmark = pytest.mark.oceanbase
 
 SPREAD = {
     "tasks",
