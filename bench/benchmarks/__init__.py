@@ -1,4 +1,7 @@
-"""One module for each benchmark. Each has `measure(run)`, and may have its own number of `ROUNDS`."""
+"""One module for each benchmark. Each has `measure(run)`, and may have its own number of `ROUNDS`.
+
+A new one needs its name in `NAMES`, and marks for its table in docs/benchmarks.md.
+"""
 
 from typing import Final
 
