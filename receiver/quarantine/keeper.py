@@ -50,10 +50,10 @@ class QuarantineWriter:
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
-        self._waiting: asyncio.Queue[RefusedEvent] = asyncio.Queue(MAX_QUEUED_EVENTS)
-        self._length = 0
+        self._queue: asyncio.Queue[RefusedEvent] = asyncio.Queue(MAX_QUEUED_EVENTS)
+        self._queued_characters = 0
         self._full_until = 0.0
-        self._quiet_until: dict[str, float] = {}
+        self._next_warning_at: dict[str, float] = {}
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
@@ -61,55 +61,55 @@ class QuarantineWriter:
         if outcome not in QUARANTINED_OUTCOMES:
             return
         refused = RefusedEvent.from_error(delivery_id, event, outcome, error)
-        if self._waiting.full() or self._length + len(refused.text) > MAX_QUEUED_CHARACTERS:
-            self._fail(refused, "too many events were refused at the same time")
+        if self._queue.full() or self._queued_characters + len(refused.text) > MAX_QUEUED_CHARACTERS:
+            self._count_failure(refused, "too many events were refused at the same time")
         else:
-            self._length += len(refused.text)
-            self._waiting.put_nowait(refused)
+            self._queued_characters += len(refused.text)
+            self._queue.put_nowait(refused)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Write queued events while the context is open. At its exit, wait at most `SHUTDOWN_WAIT_S` for the remaining ones."""
-        task = asyncio.create_task(self._run(), name="receiver-quarantine")
+        task = asyncio.create_task(self._write_queued(), name="receiver-quarantine")
         try:
             yield
         finally:
             try:
-                await self._finish()
+                await self._drain()
             finally:
                 task.cancel()
                 await asyncio.wait({task})
 
-    async def _finish(self) -> None:
+    async def _drain(self) -> None:
         try:
             async with asyncio.timeout(SHUTDOWN_WAIT_S):
-                await self._waiting.join()
+                await self._queue.join()
         except TimeoutError:
-            while not self._waiting.empty():
-                self._fail(self._waiting.get_nowait(), "the receiver stopped")
+            while not self._queue.empty():
+                self._count_failure(self._queue.get_nowait(), "the receiver stopped")
 
-    async def _run(self) -> None:
+    async def _write_queued(self) -> None:
         while True:
-            refused = await self._waiting.get()
-            self._length -= len(refused.text)
+            refused = await self._queue.get()
+            self._queued_characters -= len(refused.text)
             try:
                 if time.monotonic() < self._full_until:
-                    self._fail(refused, str(QuarantineFull()))
+                    self._count_failure(refused, str(QuarantineFull()))
                 else:
                     await self._quarantine.keep(refused)
             except QuarantineFull as error:
                 self._full_until = time.monotonic() + PAUSE_S
-                self._fail(refused, str(error))
+                self._count_failure(refused, str(error))
             except DatabaseError as error:
-                self._fail(refused, str(error))
+                self._count_failure(refused, str(error))
             except Exception as error:  # noqa: BLE001 - a defect here must not end the keeper, and no caller waits for it
-                self._fail(refused, f"unexpected {type(error).__name__}")
+                self._count_failure(refused, f"unexpected {type(error).__name__}")
             finally:
-                self._waiting.task_done()
+                self._queue.task_done()
 
-    def _fail(self, refused: RefusedEvent, reason: str) -> None:
+    def _count_failure(self, refused: RefusedEvent, reason: str) -> None:
         self.failed += 1
-        if (now := time.monotonic()) >= self._quiet_until.get(reason, 0.0):
-            self._quiet_until[reason] = now + PAUSE_S
-            names = {name: getattr(refused, name) for name in ("delivery_id", "event_id", "key", "handler")}
-            _log.warning("refused event not kept", **names, reason=reason, not_kept_since_start=self.failed)
+        if (now := time.monotonic()) >= self._next_warning_at.get(reason, 0.0):
+            self._next_warning_at[reason] = now + PAUSE_S
+            identifiers = {name: getattr(refused, name) for name in ("delivery_id", "event_id", "key", "handler")}
+            _log.warning("refused event not kept", **identifiers, reason=reason, not_kept_since_start=self.failed)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-def failure_notice_row(event: Event, end: Mapping[str, object] | None = None) -> dict[str, Any] | None:
+def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None) -> dict[str, Any] | None:
     """Return the row for the outbox, or None if the event is no body of Celery. Without `end`, a person has decided."""
     if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
         return None
@@ -29,9 +29,9 @@ def failure_notice_row(event: Event, end: Mapping[str, object] | None = None) ->
     from receiver.celery import failures
     from receiver.celery.messages import conversion
 
-    if end is None:
-        end = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
-    task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, end)
+    if outcome is None:
+        outcome = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
+    task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, outcome)
     return with_payload_comparison(build_row(*task), task.key)
 
 

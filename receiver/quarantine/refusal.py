@@ -121,21 +121,21 @@ def explain_refusal(error: Exception) -> str:
     return (error.cause if isinstance(error, HandlerFailed) else str(error))[:DETAIL_LENGTH]
 
 
-def differing_members(one: str, other: str) -> list[str]:
+def differing_members(first_text: str, second_text: str) -> list[str]:
     """Return the names of the members in which two events differ."""
-    first, second = _decode_members(one), _decode_members(other)
+    first, second = _decode_members(first_text), _decode_members(second_text)
     return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
 
 
 def read_identifiers(text: str) -> list[str | None]:
     """Return the event id, task id, key and handler in an event's JSON. Each is None if it is missing or invalid."""
-    found: dict[str, str | None] = dict.fromkeys(_IDENTIFIER_PARSERS)
+    identifiers: dict[str, str | None] = dict.fromkeys(_IDENTIFIER_PARSERS)
     with suppress(msgspec.DecodeError):
         for name, raw in _decode_members(text).items():
             with suppress(InvalidValue, msgspec.DecodeError):
                 if name in _IDENTIFIER_PARSERS:
-                    found[name] = _IDENTIFIER_PARSERS[name](msgspec.json.decode(raw), name)
-    return list(found.values())
+                    identifiers[name] = _IDENTIFIER_PARSERS[name](msgspec.json.decode(raw), name)
+    return list(identifiers.values())
 
 
 def _decode_members(text: str) -> dict[str, msgspec.Raw]:

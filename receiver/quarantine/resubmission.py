@@ -48,8 +48,8 @@ def make_handler(app: App) -> OnResult:
             return
         from receiver.celery.messages import conversion
 
-        made = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
-        await tx.execute(build_insert(with_payload_comparison(build_row(*made), made.key)))
+        submission = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
+        await tx.execute(build_insert(with_payload_comparison(build_row(*submission), submission.key)))
 
     return resubmit
 
@@ -61,10 +61,10 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
-        about = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
+        identifiers = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
         await tx.execute(
-            build_companion_statement((POINT_TO_TASK_TEXT, {**about, "reason": reason, "is_final": False}))
+            build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
         )
     # As it was stored, because decoding can change a value, and a label says what null means.
     await tx.execute(task.statement(Raw(payload), labels=labels))
@@ -80,7 +80,9 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     ready = []
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
-            if (found := await quarantine.read(entry.delivery_id)) and is_ready(app, Event.parse(found[1].encode())):
+            if (entry_and_text := await quarantine.read(entry.delivery_id)) and is_ready(
+                app, Event.parse(entry_and_text[1].encode())
+            ):
                 ready.append(entry.delivery_id)
     return ready
 

@@ -32,10 +32,10 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
     of the quarantine, and SettingsError if it needs a handler that `queue` lacks.
     Safe to cancel and to repeat: an event that is already stored is a duplicate.
     """
-    found = await quarantine.read(delivery_id)
-    if found is None:
+    entry_and_text = await quarantine.read(delivery_id)
+    if entry_and_text is None:
         return None
-    entry, text = found
+    entry, text = entry_and_text
     if entry.reason == Outcome.HANDLER_FAILED and not queue.has_handler:
         raise SettingsError("RECEIVER_HANDLER", "is not set, so the event would be stored without your rows")
     try:

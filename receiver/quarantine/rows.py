@@ -98,27 +98,27 @@ class Quarantine:
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
         async def work(tx: Transaction) -> None:
-            other = refused.event_id if refused.recorded_sha256 is not None else None, refused.recorded_sha256
+            conflicting = refused.event_id if refused.recorded_sha256 is not None else None, refused.recorded_sha256
             if refused.reason is Outcome.VERSION_CONFLICT:
                 row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
-                other = (None, None) if row is None else (row[0], row[1])
-            said = {
+                conflicting = (None, None) if row is None else (row[0], row[1])
+            refusal_columns = {
                 "reason": refused.reason.value,
                 "detail": refused.stored_detail,
                 "event_sha256": refused.sha256,
-                "recorded_event_id": other[0],
-                "recorded_sha256": other[1],
+                "recorded_event_id": conflicting[0],
+                "recorded_sha256": conflicting[1],
             }
-            if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **said})).rowcount:
+            if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **refusal_columns})).rowcount:
                 return
-            full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
-            if full and await tx.fetch_one(quarantine.READ, key) is None:
-                finished = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
-                if finished is None:
+            is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
+            if is_full and await tx.fetch_one(quarantine.READ, key) is None:
+                reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
+                if reusable is None:
                     raise QuarantineFull
-                await tx.execute(quarantine.REUSE, {**key, "delivery_id": finished[0], "new_id": refused.delivery_id})
+                await tx.execute(quarantine.REUSE, {**key, "delivery_id": reusable[0], "new_id": refused.delivery_id})
             ids = {"event_id": refused.event_id, "task_id": refused.task_id}
-            await tx.execute(quarantine.ADD, {**key, **said, **ids, "event": refused.text})
+            await tx.execute(quarantine.ADD, {**key, **refusal_columns, **ids, "event": refused.text})
 
         await self._lane.run(work, budget_s=CALL_S)
 
@@ -130,13 +130,13 @@ class Quarantine:
         """Return the entries that wait for a person, the last seen first."""
         return [_entry_from_row(row) for row in await self._fetch(quarantine.WAITING, most=most)]
 
-    async def search(self, an_id: str | None, key: str | None) -> list[QuarantineEntry]:
+    async def search(self, any_id: str | None, key: str | None) -> list[QuarantineEntry]:
         """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored.
 
         Without the table, there are none.
         """
-        member = f'"key":{msgspec.json.encode(key or "").decode()}'
-        rows = await self._rows.fetch_if_migrated(quarantine.SEARCH, id=an_id or "", member=member, most=20)
+        key_as_json = f'"key":{msgspec.json.encode(key or "").decode()}'
+        rows = await self._rows.fetch_if_migrated(quarantine.SEARCH, id=any_id or "", member=key_as_json, most=20)
         return [_entry_from_row(row) for row in rows]
 
     async def discarded_event_ids(self) -> set[str]:
@@ -182,7 +182,8 @@ class Quarantine:
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
         """Return the states of those deliveries that have an entry."""
         return {
-            one: QuarantineState(state) for one, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))
+            delivery_id: QuarantineState(state)
+            for delivery_id, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))
         }
 
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
@@ -195,24 +196,24 @@ class Quarantine:
         if not delivery_ids:
             return
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
-            if (found := await self.read(delivery_id)) is not None:  # one by one, because events can be large
+            if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
                 with suppress(InvalidJSON, InvalidValue):
-                    await self.give_up(delivery_id, Event.parse(found[1].encode()))
-        await self._change(quarantine.DISCARD, ids=list(delivery_ids))
+                    await self.give_up(delivery_id, Event.parse(entry_and_text[1].encode()))
+        await self._execute(quarantine.DISCARD, ids=list(delivery_ids))
         for entry in map(_entry_from_row, await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids))):
             if entry.key and entry.task_id:
-                await self._end_member(entry.key, entry.task_id)
+                await self._notify_waiting_tasks(entry.key, entry.task_id)
 
-    async def _end_member(self, key: str, task_id: str) -> None:
+    async def _notify_waiting_tasks(self, key: str, task_id: str) -> None:
         """Each step has its own transaction, because the database or the account may lack its tables."""
         queue_id = self._scope["queue_id"]
         mark = partial(repairs.note_discarded_result, key=key, task_id=task_id, queue_id=queue_id)
         await if_migrated(self._lane.run(mark, budget_s=CALL_S))
         await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
 
-    async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
+    async def give_up(self, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None) -> None:
         """Discard an event, and write its `failure_notice_row` in the same transaction."""
-        notice = failure_notice_row(event, end)
+        notice = failure_notice_row(event, outcome)
 
         async def work(tx: Transaction) -> None:
             await tx.execute(quarantine.DISCARD, {**self._scope, "ids": [delivery_id]})
@@ -225,7 +226,7 @@ class Quarantine:
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. A request that is not carried out yet stays one request."""
         if delivery_ids:
-            await self._change(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
+            await self._execute(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
 
     async def requested_retries(self) -> AsyncIterator[str]:
         """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
@@ -252,17 +253,17 @@ class Quarantine:
 
     async def end_request(self, delivery_id: str) -> None:
         """Record that a request is carried out. After a refusal, `keep` does that."""
-        await self._change(quarantine.END_REQUEST, delivery_id=delivery_id)
+        await self._execute(quarantine.END_REQUEST, delivery_id=delivery_id)
 
     async def accept(self, delivery_id: str, sha256: str) -> None:
         """Replace an entry's digest with the digest of the event in the inbox, so that the entry counts as stored.
 
         The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
         """
-        await self._change(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
+        await self._execute(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
 
-    async def _change(self, statement: Statement, **given: str | list[str]) -> None:
-        await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
+    async def _execute(self, statement: Statement, **parameters: str | list[str]) -> None:
+        await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **parameters}), budget_s=CALL_S)
 
 
 def _entry_from_row(row: tuple[Any, ...]) -> QuarantineEntry:

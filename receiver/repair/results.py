@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 async def retry_results(
-    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Sequence[str]
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Sequence[str]
 ) -> set[str]:
     """Have a worker try each of these results once more, also a discarded one. Safe to repeat.
 
@@ -40,31 +40,33 @@ async def retry_results(
     could only hurry all deliveries of a cause together, and never delivers a discarded or acknowledged one.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
-    states = await rows.read_states(delivery_ids)
+    states = await quarantine.read_states(delivery_ids)
     discarded = _entry_ids_in(QuarantineState.DISCARDED, states)
-    failed = [one for one in deliveries if _has_failed(one) and one.delivery_id not in discarded]
-    counting_down = {one.delivery_id for one in deliveries if _is_counting_down(one)} - discarded
+    failed = [delivery for delivery in deliveries if _has_failed(delivery) and delivery.delivery_id not in discarded]
+    counting_down = {delivery.delivery_id for delivery in deliveries if _is_counting_down(delivery)} - discarded
 
-    expired = {one.delivery_id: one for one in failed if one.state is DeliveryState.EXPIRED}
-    refused = await _change_each(lambda one: _grant_one_more(client, expired[one]), list(expired))
+    expired = {delivery.delivery_id: delivery for delivery in failed if delivery.state is DeliveryState.EXPIRED}
+    refused = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
     due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - refused)
 
-    await add_missing_rows(client, subscription_id, rows, [one for one in failed if one.delivery_id not in due])
-    states = await rows.read_states(delivery_ids)
+    await add_missing_rows(
+        client, subscription_id, quarantine, [delivery for delivery in failed if delivery.delivery_id not in due]
+    )
+    states = await quarantine.read_states(delivery_ids)
     # A receiver would copy these discards from Orbit a moment later, and so withdraw the request.
-    await rows.discard(
+    await quarantine.discard(
         *(_delivery_ids_in(DeliveryState.DISCARDED, failed) & _entry_ids_in(QuarantineState.OPEN, states))
     )
     stored = _entry_ids_in(QuarantineState.STORED, states) | (
         _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
     )
     requested = states.keys() - stored - due - counting_down
-    await rows.request_retry(requested)
+    await quarantine.request_retry(requested)
     return stored | due | requested
 
 
 async def discard_results(
-    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Sequence[str]
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Sequence[str]
 ) -> set[str]:
     """Give up these results, and return the deliveries of those that will not be stored. Safe to repeat.
 
@@ -73,50 +75,56 @@ async def discard_results(
     Celery task, a worker does that.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
-    tried = [one for one in deliveries if _has_failed(one) or _is_counting_down(one)]
-    await add_missing_rows(client, subscription_id, rows, tried)
-    await rows.discard(*delivery_ids)
-    live = {one.delivery_id for one in tried} - _delivery_ids_in(DeliveryState.DISCARDED, tried)
-    held = await discard_in_orbit(client, rows, sorted(live))
-    states = await rows.read_states(delivery_ids)
-    invalid = {one.delivery_id for one in tried} - states.keys()  # these cannot get a row
-    return _entry_ids_in(QuarantineState.DISCARDED, states) | invalid.difference(held)
+    tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
+    await add_missing_rows(client, subscription_id, quarantine, tried)
+    await quarantine.discard(*delivery_ids)
+    not_discarded_in_orbit = {delivery.delivery_id for delivery in tried} - _delivery_ids_in(
+        DeliveryState.DISCARDED, tried
+    )
+    leased = await discard_in_orbit(client, quarantine, sorted(not_discarded_in_orbit))
+    states = await quarantine.read_states(delivery_ids)
+    invalid = {delivery.delivery_id for delivery in tried} - states.keys()  # these cannot get a row
+    return _entry_ids_in(QuarantineState.DISCARDED, states) | invalid.difference(leased)
 
 
 async def find_deliveries(
     client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
 ) -> list[DeliveryRecord]:
     """Return those of the deliveries that Orbit has."""
-    ask = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
+    list_deliveries = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
     pages = [
-        await ask(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])
+        await list_deliveries(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])
         for start in range(0, len(delivery_ids), MAX_IDS_PER_REQUEST)
     ]
-    return [one for page in pages for one in page.deliveries]
+    return [delivery for page in pages for delivery in page.deliveries]
 
 
 async def add_missing_rows(
-    client: OrbitClient, subscription_id: str, rows: Quarantine, deliveries: Collection[DeliveryRecord]
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, deliveries: Collection[DeliveryRecord]
 ) -> None:
     """Copy the events of failed deliveries into the quarantine, if it lacks them because it was full or was restored.
 
     A discard needs the row too: in Orbit alone, it holds for one subscription, and is lost if Orbit is restored.
     """
-    known = await rows.read_states([one.delivery_id for one in deliveries])
-    without = {one.event_id: one for one in deliveries if one.delivery_id not in known}
-    async for event in fetch_events(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
-        said = without[event.event_id].cause or "Orbit has no cause"
-        reason = next((one for one in QUARANTINED_OUTCOMES if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
-        refused = RefusedEvent.from_error(without[event.event_id].delivery_id, event, reason, Exception(said))
-        await rows.keep(refused, even_if_full=True)
+    known = await quarantine.read_states([delivery.delivery_id for delivery in deliveries])
+    lacking = {delivery.event_id: delivery for delivery in deliveries if delivery.delivery_id not in known}
+    async for event in fetch_events(client, subscription_id, list(lacking)):  # an invalid one cannot be stored anyway
+        cause = lacking[event.event_id].cause or "Orbit has no cause"
+        reason = next(
+            (outcome for outcome in QUARANTINED_OUTCOMES if outcome == read_cause(cause).outcome), Outcome.UNAVAILABLE
+        )
+        refused = RefusedEvent.from_error(lacking[event.event_id].delivery_id, event, reason, Exception(cause))
+        await quarantine.keep(refused, even_if_full=True)
 
 
-async def discard_in_orbit(client: OrbitClient, rows: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
+async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that a receiver has now."""
     # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
-    held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
-    stored = _entry_ids_in(QuarantineState.STORED, await rows.read_states(held))  # these end with their acknowledgement
-    return sorted(set(held) - stored)
+    refused = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
+    stored = _entry_ids_in(
+        QuarantineState.STORED, await quarantine.read_states(refused)
+    )  # these end with their acknowledgement
+    return sorted(set(refused) - stored)
 
 
 async def redeliver(
@@ -127,8 +135,10 @@ async def redeliver(
     Return how many were waiting, and how many had expired. Orbit retries waiting deliveries by cause, so all others
     with the same cause become due too. Expired deliveries get `attempts` new attempts.
     """
-    expired = [one.delivery_id for one in deliveries if one.state is DeliveryState.EXPIRED]
-    causes = {one.cause for one in deliveries if one.cause and one.state is not DeliveryState.EXPIRED}
+    expired = [delivery.delivery_id for delivery in deliveries if delivery.state is DeliveryState.EXPIRED]
+    causes = {
+        delivery.cause for delivery in deliveries if delivery.cause and delivery.state is not DeliveryState.EXPIRED
+    }
     # These come first, because they need no more than the credential of a receiver.
     waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
     return waiting, await grant_attempts(client, expired, attempts)
@@ -136,7 +146,9 @@ async def redeliver(
 
 async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
     """Give deliveries more attempts. Return their number, without those that are acknowledged or discarded."""
-    refused = await _change_each(lambda one: client.grant(new_operation_key(), one, attempts), delivery_ids)
+    refused = await _change_each(
+        lambda delivery_id: client.grant(new_operation_key(), delivery_id, attempts), delivery_ids
+    )
     return len(delivery_ids) - len(refused)
 
 
@@ -155,26 +167,26 @@ async def _grant_one_more(client: OrbitClient, delivery: DeliveryRecord) -> None
 
 
 async def _change_each(
-    change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, done: ErrorCode | None = None
+    change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, ignore: ErrorCode | None = None
 ) -> list[str]:
     """Call `change` for each delivery, and return the ids that Orbit refuses because of their state.
 
-    The error code `done` counts as success.
+    The error code `ignore` counts as success.
     """
     refused = []
 
-    async def one(delivery_id: str) -> None:
+    async def change_one(delivery_id: str) -> None:
         try:
             await change(delivery_id)
         except HTTPError as error:
             if error.code == ErrorCode.STATE_CONFLICT:
                 refused.append(delivery_id)
-            elif done is None or error.code != done:
+            elif ignore is None or error.code != ignore:
                 raise
 
     # More at a time would wait for a connection, and give up if Orbit is slow.
     for start in range(0, len(delivery_ids), CONNECTIONS):
-        await asyncio.gather(*map(one, delivery_ids[start : start + CONNECTIONS]))
+        await asyncio.gather(*map(change_one, delivery_ids[start : start + CONNECTIONS]))
     return refused
 
 
@@ -190,8 +202,8 @@ def _has_failed(delivery: DeliveryRecord) -> bool:
 
 
 def _delivery_ids_in(state: DeliveryState, deliveries: Collection[DeliveryRecord]) -> set[str]:
-    return {one.delivery_id for one in deliveries if one.state is state}
+    return {delivery.delivery_id for delivery in deliveries if delivery.state is state}
 
 
 def _entry_ids_in(state: QuarantineState, states: dict[str, QuarantineState]) -> set[str]:
-    return {delivery_id for delivery_id, found in states.items() if found is state}
+    return {delivery_id for delivery_id, entry_state in states.items() if entry_state is state}

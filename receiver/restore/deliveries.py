@@ -27,15 +27,17 @@ async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> li
 
     Raises OrbitError. Safe to cancel.
     """
-    found: dict[str, DeliveryRecord] = {}
+    deliveries: dict[str, DeliveryRecord] = {}
     # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
     for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.PENDING, DeliveryState.EXPIRED):
         async for page in delivery_pages(client, subscription_id, state):
-            tried = {one.delivery_id: one for one in page if one.epoch or state is DeliveryState.EXPIRED}
+            tried = {
+                delivery.delivery_id: delivery for delivery in page if delivery.epoch or state is DeliveryState.EXPIRED
+            }
             if not tried:  # Orbit sends the oldest first, so the rest is the backlog, which can be long
                 break
-            found |= tried
-    return list(found.values())
+            deliveries |= tried
+    return list(deliveries.values())
 
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
@@ -47,25 +49,28 @@ async def filter_by_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]
 ) -> set[str]:
     """Return those of the deliveries that are in this state. Raises OrbitError. Safe to cancel."""
-    ask, ids = partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST), list(among)
+    list_deliveries, ids = (
+        partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST),
+        list(among),
+    )
     try:
-        found = [
-            one
-            for at in range(0, len(ids), MAX_IDS_PER_REQUEST)
-            for one in (await ask(ids=ids[at : at + MAX_IDS_PER_REQUEST])).deliveries
+        deliveries = [
+            delivery
+            for start in range(0, len(ids), MAX_IDS_PER_REQUEST)
+            for delivery in (await list_deliveries(ids=ids[start : start + MAX_IDS_PER_REQUEST])).deliveries
         ]
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
             raise
-        found = await list_deliveries_in_state(client, subscription_id, state)
-    return {one.delivery_id for one in found}.intersection(among)
+        deliveries = await list_deliveries_in_state(client, subscription_id, state)
+    return {delivery.delivery_id for delivery in deliveries}.intersection(among)
 
 
 async def list_deliveries_in_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState
 ) -> list[DeliveryRecord]:
     """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
-    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
+    return [delivery async for page in delivery_pages(client, subscription_id, state) for delivery in page]
 
 
 async def delivery_pages(
@@ -83,12 +88,12 @@ async def delivery_pages(
 
 async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> set[str]:
     """Return those of these events that Orbit still has for the subscription. Raises OrbitError. Safe to cancel."""
-    found: set[str] = set()
+    in_orbit: set[str] = set()
     while event_ids:
         texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
-        found.update(one for one, text in zip(event_ids, texts, strict=False) if text is not None)
+        in_orbit.update(event_id for event_id, text in zip(event_ids, texts, strict=False) if text is not None)
         event_ids = event_ids[len(texts) :]
-    return found
+    return in_orbit
 
 
 async def fetch_events(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:

@@ -64,57 +64,61 @@ async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> Compari
 
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
-    own = client.credentials.queue_id
-    held = others = 0
-    async for page in Outbox(lanes, own).pages(RowState.REFUSED):
+    own_queue_id = client.credentials.queue_id
+    held = changed_count = 0
+    async for page in Outbox(lanes, own_queue_id).pages(RowState.REFUSED):
         # Only the credential of another queue can ask for that queue's tasks.
-        keys = [one.key for one in page if is_unchecked(one.reason) and one.queue_id in {own, NO_QUEUE}]
+        keys = [
+            entry.key for entry in page if is_unchecked(entry.reason) and entry.queue_id in {own_queue_id, NO_QUEUE}
+        ]
         for start in range(0, len(keys), BATCH_SIZE):
-            found = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
-            held, others = held + found.held, others + found.changed
-    return ComparisonCounts(held, others)
+            counts = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
+            held, changed_count = held + counts.held, changed_count + counts.changed
+    return ComparisonCounts(held, changed_count)
 
 
 async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> ComparisonCounts:
-    own, why = client.credentials.queue_id, UNKNOWN_TO_ORBIT
+    own_queue_id, reason = client.credentials.queue_id, UNKNOWN_TO_ORBIT
     try:
         known = await _fetch_tasks(client, keys)
     except HTTPError as error:
         if error.code != ErrorCode.PERMISSION_DENIED:
             raise
-        known, why = {}, NO_PERMISSION
+        known, reason = {}, NO_PERMISSION
     unknown = [key for key in keys if key not in known]
     requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
-    others = [key for key, request in requests if _has_other_arguments(request, known[key])]
-    if groups := {one for key, request in requests for one in groups_only_in(request, bytes(known[key].payload))}:
+    changed_keys = [key for key, request in requests if _has_other_arguments(request, known[key])]
+    if groups := {
+        group_id for key, request in requests for group_id in groups_only_in(request, bytes(known[key].payload))
+    }:
         # First, because the rows are not compared again once they are recorded.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:
         if unknown:
             await transaction.execute(
-                LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": why}
+                LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": reason}
             )
         if known:
-            these = {"queue_id": queue_id, "keys": list(known)}
-            await transaction.execute(CHOOSE_QUEUE, {**these, "own": own})
+            known_rows = {"queue_id": queue_id, "keys": list(known)}
+            await transaction.execute(CHOOSE_QUEUE, {**known_rows, "own": own_queue_id})
             await transaction.execute(
-                MARK_SUBMITTED, {**these, "chosen": None, "task_ids": [one.task_id for one in known.values()]}
+                MARK_SUBMITTED, {**known_rows, "chosen": None, "task_ids": [task.task_id for task in known.values()]}
             )
-        await changed_payloads.add_keys(transaction, own, others)
+        await changed_payloads.add_keys(transaction, own_queue_id, changed_keys)
 
     await lanes.run_again(record, budget_s=CALL_TIMEOUT_S)
-    changed_payloads.warn(others)
-    return ComparisonCounts(len(unknown), len(others))
+    changed_payloads.warn(changed_keys)
+    return ComparisonCounts(len(unknown), len(changed_keys))
 
 
 async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
     """Return the tasks that Orbit has, by their keys."""
-    found: dict[str, Task] = {}
+    tasks: dict[str, Task] = {}
 
     async def find(key: str) -> None:
         for first in (await patiently(partial(client.find_tasks, key, limit=1), RETRY_FOR_S)).tasks:
-            found[key] = await patiently(partial(client.get_task, first.task_id), RETRY_FOR_S)
+            tasks[key] = await patiently(partial(client.get_task, first.task_id), RETRY_FOR_S)
 
     try:
         async with asyncio.TaskGroup() as group:
@@ -122,29 +126,29 @@ async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Ta
                 group.create_task(find(key))
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
-    return {key: found[key] for key in keys if key in found}
+    return {key: tasks[key] for key in keys if key in tasks}
 
 
-def _has_other_arguments(request: bytes, first: Task) -> bool:
+def _has_other_arguments(request: bytes, original: Task) -> bool:
     try:
-        return not has_same_arguments(decode_request(request, first.queue_id), first)
+        return not has_same_arguments(decode_request(request, original.queue_id), original)
     except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
         return True
 
 
-def groups_only_in(replayed: bytes, first: bytes) -> set[str]:
+def groups_only_in(replayed: bytes, original: bytes) -> set[str]:
     """Return the groups that a replayed message names, but the one in Orbit does not. No I/O.
 
     Without the keys of both, only what is readable is compared.
     """
     with suppress(KeyMissing, Damaged):
-        replayed, first = append_plaintexts(replayed), append_plaintexts(first)
-    return {group.decode() for group in _GROUP_ID.findall(replayed) if group not in first}
+        replayed, original = append_plaintexts(replayed), append_plaintexts(original)
+    return {group.decode() for group in _GROUP_ID.findall(replayed) if group not in original}
 
 
 async def discard_chords(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
-    for join in await changes.lock(tx, [chord_join_id(one) for one in groups]):
+    for join in await changes.lock(tx, [chord_join_id(group_id) for group_id in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
         if join.state in OPEN_JOIN_STATES and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:
             await changes.close(tx, join)

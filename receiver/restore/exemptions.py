@@ -29,11 +29,13 @@ class Exemptions(NamedTuple):
     pruned_until: datetime | None
     removed_until: datetime | None = None
 
-    def removed(self, occurred_at: datetime | None) -> bool:
+    def is_removed_by_retention(self, occurred_at: datetime | None) -> bool:
         """Return whether the receiver's retention covers an event that Orbit no longer has."""
         return bool(self.removed_until and occurred_at and occurred_at <= self.removed_until)
 
-    def of(self, event_id: str, occurred_at: datetime | None) -> Literal["duplicate", "discarded", "pruned"] | None:
+    def reason_for(
+        self, event_id: str, occurred_at: datetime | None
+    ) -> Literal["duplicate", "discarded", "pruned"] | None:
         """Return why an event need not be stored now, or None."""
         if event_id in self.stored:
             return "duplicate"
@@ -52,18 +54,25 @@ async def read_exemptions(
     scopes = [{**scope, "consumer_name": name} for name in (scope["consumer_name"], *earlier_names)]
     stored: set[str] = set()
     discarded: set[str] = set()
-    times, removals = [], []
-    for one in scopes:
-        rest = [event_id for event_id in event_ids if event_id not in stored]
+    prune_times, removal_times = [], []
+    for name_scope in scopes:
+        unstored = [event_id for event_id in event_ids if event_id not in stored]
         stored.update(
-            row[0] for row in await RowReader(lanes, one, CALL_TIMEOUT_S).fetch(event_sql.STORED_IDS, event_ids=rest)
+            row[0]
+            for row in await RowReader(lanes, name_scope, CALL_TIMEOUT_S).fetch(
+                event_sql.STORED_IDS, event_ids=unstored
+            )
         )
-    if rest := [event_id for event_id in event_ids if event_id not in stored]:
-        for one in scopes:
-            discarded |= await Quarantine(lanes, **one).discarded_among(rest)
+    if unstored := [event_id for event_id in event_ids if event_id not in stored]:
+        for name_scope in scopes:
+            discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
             # Only after the inbox: a prune records its time before it removes rows.
-            times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_TIMEOUT_S)))
-            removals.append(await if_migrated(lanes.read(partial(removed_until, scope=one), budget_s=CALL_TIMEOUT_S)))
+            prune_times.append(
+                await if_migrated(lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
+            )
+            removal_times.append(
+                await if_migrated(lanes.read(partial(removed_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
+            )
     return Exemptions(
-        stored, discarded, max(filter(None, times), default=None), max(filter(None, removals), default=None)
+        stored, discarded, max(filter(None, prune_times), default=None), max(filter(None, removal_times), default=None)
     )

@@ -74,30 +74,30 @@ class Fence:
     def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
         self._scope = settings.scope
         self._halt = halt
-        self._pauses = settings.handler is not None and halt is None
+        self._can_pause = settings.handler is not None and halt is None
         # The end of a restore replaces this object, so a query that was sent before cannot begin the pause again.
-        self._memory: FenceState | None = None
-        self._stored = asyncio.Event()
+        self._state: FenceState | None = None
+        self._events_stored = asyncio.Event()
         self._warned = False
 
     @property
     def went_back(self) -> bool:
         """Whether a restore was noticed, and nobody has said yet that it is over."""
-        return self._memory is not None and self._memory.restoring
+        return self._state is not None and self._state.restoring
 
     async def resume(self, lanes: Lane | LanePool) -> None:
         """Declare that no restore is running. This also lets the other instances of the receiver go on."""
 
         async def work(transaction: Transaction) -> FenceReading | None:
             await transaction.execute(fence.RESUME, self._scope)
-            now = await self._read(transaction)
+            reading = await self._read(transaction)
             if await state.find_obstacle(transaction) is None:
-                await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(now).decode())
-            return now
+                await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
+            return reading
 
-        now = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
-        self._memory = None if now is None else FenceState(now)
-        if now is None and not self._warned:
+        reading = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
+        self._state = None if reading is None else FenceState(reading)
+        if reading is None and not self._warned:
             self._warned = True
             _log.warning("no fence", effect=NO_FENCE_EFFECT, todo=NO_FENCE_ADVICE)
 
@@ -106,24 +106,24 @@ class Fence:
 
         The relay's transactions need this too: they would mark a row as sent, although the restore removes its task.
         """
-        if (halt := self._halt) is None or (memory := self._memory) is None:
+        if (halt := self._halt) is None or (fence_state := self._state) is None:
             return
-        least = memory.seen.raised_at
+        lowest_allowed = fence_state.seen.raised_at
 
-        def objection(rows: list[tuple[Any, ...]] | None) -> None:
-            now = None if rows is None else fence.parse_reading(rows)
-            if now is None or now.paused or now.raised_at < least:
+        def halt_if_restored(rows: list[tuple[Any, ...]] | None) -> None:
+            reading = None if rows is None else fence.parse_reading(rows)
+            if reading is None or reading.paused or reading.raised_at < lowest_allowed:
                 halt()
 
-        transaction.require(Precondition((fence.READ, self._scope), objection))
+        transaction.require(Precondition((fence.READ, self._scope), halt_if_restored))
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if a restore has begun. Call it last in a transaction that stores events. It locks no row."""
-        self._stored.set()
-        if self._pauses and (memory := self._memory) is not None:
-            with self._noting_errors(memory):
-                await self._look(transaction, memory)
-            if memory.restoring:
+        self._events_stored.set()
+        if self._can_pause and (fence_state := self._state) is not None:
+            with self._noting_errors(fence_state):
+                await self._read_and_note(transaction, fence_state)
+            if fence_state.restoring:
                 raise Refusal(_RESTORING_REASON)
 
     async def check_server(self, transaction: Transaction) -> None:
@@ -131,10 +131,10 @@ class Fence:
 
         A dump may already have brought the fence, which alone would look as after a failover.
         """
-        if self._pauses and (memory := self._memory) is not None:
+        if self._can_pause and (fence_state := self._state) is not None:
             ((server, number),) = await transaction.fetch(fence.READ_SERVER)
-            if fence.server_run_id(server, number) != memory.seen.server_run:
-                with self._noting_errors(memory):
+            if fence.server_run_id(server, number) != fence_state.seen.server_run:
+                with self._noting_errors(fence_state):
                     await transaction.fetch(fence.CHECK_TABLES)
 
     async def advance(self, lanes: LanePool) -> None:
@@ -143,29 +143,29 @@ class Fence:
         With a handler, raise Refusal during a restore, and mark the row as paused. `status` and the other instances
         read that mark.
         """
-        if (memory := self._memory) is None:
+        if (fence_state := self._state) is None:
             await self.resume(lanes)
             return
-        with self._noting_errors(memory):
-            before = memory.seen
-            now, over = await lanes.run(partial(self._advance, memory), budget_s=CALL_TIMEOUT_S)
+        with self._noting_errors(fence_state):
+            before = fence_state.seen
+            reading, is_over = await lanes.run(partial(self._advance, fence_state), budget_s=CALL_TIMEOUT_S)
             # Only now, because other transactions would find the fence lower than a time that is not committed.
-            memory.note(before, now)
-            if over and now is not None and self._memory is memory:
-                self._memory = FenceState(now)
-        if self._pauses and self.went_back:
+            fence_state.note(before, reading)
+            if is_over and reading is not None and self._state is fence_state:
+                self._state = FenceState(reading)
+        if self._can_pause and self.went_back:
             raise Refusal(_RESTORING_REASON)
 
     def note_complete(self) -> None:
         """Learn that the loss check has found every acknowledged event."""
-        if self._memory is not None:
-            self._memory.note_complete(time.monotonic())
+        if self._state is not None:
+            self._state.note_complete(time.monotonic())
 
     async def check_loss(self, lanes: LanePool) -> None:
         """Learn that events are missing. With a handler, raise Refusal if that means a restore."""
-        if self._pauses and (memory := self._memory) is not None:
+        if self._can_pause and (fence_state := self._state) is not None:
             await self.advance(lanes)  # first, because only a write is sure to notice a failover
-            memory.note_loss(await lanes.read(self._resumed, budget_s=CALL_TIMEOUT_S))
+            fence_state.note_loss(await lanes.read(self._read_last_resume, budget_s=CALL_TIMEOUT_S))
             await self.advance(lanes)
 
     async def follow_storing(self, lanes: LanePool) -> Never:
@@ -174,56 +174,56 @@ class Fence:
         This has its own transaction, so that the storing transactions do not all wait for the fence's row.
         """
         while True:
-            await self._stored.wait()
+            await self._events_stored.wait()
             await asyncio.sleep(AFTER_STORING_S)
-            self._stored.clear()
-            if self._memory is not None:
+            self._events_stored.clear()
+            if self._state is not None:
                 with suppress(DatabaseError):  # the next round of the loss check repeats this, and reports it
                     await self.advance(lanes)
 
-    async def _advance(self, memory: FenceState, transaction: Transaction) -> tuple[FenceReading | None, bool]:
+    async def _advance(self, fence_state: FenceState, transaction: Transaction) -> tuple[FenceReading | None, bool]:
         """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore."""
-        least = memory.seen.raised_at
+        lowest_allowed = fence_state.seen.raised_at
         # A missing row is not inserted, because the dump would then fail to insert its own.
-        if (now := await self._look(transaction, memory)) is None:
+        if (reading := await self._read_and_note(transaction, fence_state)) is None:
             return None, False
-        over = memory.restoring and memory.is_over(now, await self._resumed(transaction))
-        values: dict[str, str | datetime] = {**self._scope, "seen": memory.seen.raised_at}
-        if over or not memory.restoring:
-            await transaction.execute(fence.RAISE, values | {"least": now.raised_at if over else least})
-        elif self._pauses:
-            await transaction.execute(fence.PAUSE, values | {"found": now.raised_at})
+        is_over = fence_state.restoring and fence_state.is_over(reading, await self._read_last_resume(transaction))
+        values: dict[str, str | datetime] = {**self._scope, "seen": fence_state.seen.raised_at}
+        if is_over or not fence_state.restoring:
+            await transaction.execute(fence.RAISE, values | {"least": reading.raised_at if is_over else lowest_allowed})
+        elif self._can_pause:
+            await transaction.execute(fence.PAUSE, values | {"found": reading.raised_at})
         after = await self._read(transaction)
         # Another instance may have paused the row in between.
-        return after, over and after is not None and not after.paused
+        return after, is_over and after is not None and not after.paused
 
     @contextmanager
-    def _noting_errors(self, memory: FenceState) -> Iterator[None]:
+    def _noting_errors(self, fence_state: FenceState) -> Iterator[None]:
         """Remember what an error says about a restore. An error about a table becomes a Refusal, if this can pause."""
         try:
             yield
         except DatabaseError as error:
-            memory.restoring |= error.errno in {NO_SUCH_TABLE, _NO_SUCH_DATABASE}
-            memory.access_denied |= error.errno in _ACCESS_DENIED_ERRORS
+            fence_state.restoring |= error.errno in {NO_SUCH_TABLE, _NO_SUCH_DATABASE}
+            fence_state.access_denied |= error.errno in _ACCESS_DENIED_ERRORS
             if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
                 raise
-            if self._pauses:
+            if self._can_pause:
                 raise Refusal(
                     _TABLES_MISSING_REASON if error.errno == NO_SUCH_TABLE else _ACCESS_DENIED_REASON
                 ) from None
         finally:
-            if memory.restoring and self._halt is not None:
+            if fence_state.restoring and self._halt is not None:
                 self._halt()
 
-    async def _look(self, transaction: Transaction, memory: FenceState) -> FenceReading | None:
-        before = memory.seen  # a time that is committed during the query may be above its answer
-        memory.note(before, now := await self._read(transaction))
-        return now
+    async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
+        before = fence_state.seen  # a time that is committed during the query may be above its answer
+        fence_state.note(before, reading := await self._read(transaction))
+        return reading
 
     async def _read(self, transaction: Transaction) -> FenceReading | None:
         return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))
 
-    async def _resumed(self, transaction: Transaction) -> FenceReading | None:
+    async def _read_last_resume(self, transaction: Transaction) -> FenceReading | None:
         if await state.find_obstacle(transaction) is not None:
             return None
         try:

@@ -28,33 +28,35 @@ class FenceState:
     """Whether the server has refused the account since `seen`, as one that has come back empty does."""
     paused_at: datetime | None = None
     """The fence's time when its row last said `paused`."""
-    complete: FenceReading | None = None
+    last_complete: FenceReading | None = None
     """What `seen` was when the loss check last found every acknowledged event."""
     failover_until: float | None = None
     """Until this monotonic time, a loss may still come from the last failover or restart."""
 
-    def note(self, before: FenceReading, now: FenceReading | None) -> None:
+    def note(self, before: FenceReading, reading: FenceReading | None) -> None:
         """Take in a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
 
         A failover or a restart can lower the fence too, but takes all tables back at once. So a lower fence means no
         restore if it is on another run of the server, and that run has let the receiver in from the beginning.
         """
-        if now is None:
+        if reading is None:
             self.restoring = True
-        elif now.paused:
-            self.restoring, self.paused_at = True, now.raised_at
-        elif now.raised_at < before.raised_at and (now.server_run == before.server_run or self.access_denied):
+        elif reading.paused:
+            self.restoring, self.paused_at = True, reading.raised_at
+        elif reading.raised_at < before.raised_at and (reading.server_run == before.server_run or self.access_denied):
             self.restoring = True
-        elif not self.restoring and (now.server_run != self.seen.server_run or now.raised_at >= self.seen.raised_at):
-            self.seen, self.access_denied = now, False
+        elif not self.restoring and (
+            reading.server_run != self.seen.server_run or reading.raised_at >= self.seen.raised_at
+        ):
+            self.seen, self.access_denied = reading, False
 
     def note_complete(self, now_s: float) -> None:
         """Record that the database has every acknowledged event. `now_s` is a monotonic time."""
-        if self.complete is not None and self.complete.server_run != self.seen.server_run:
+        if self.last_complete is not None and self.last_complete.server_run != self.seen.server_run:
             self.failover_until = now_s + LATE_ACKS_S
         elif self.failover_until is not None and now_s >= self.failover_until:
             self.failover_until = None
-        self.complete = self.seen
+        self.last_complete = self.seen
 
     def note_loss(self, resumed: FenceReading | None) -> None:
         """Record that acknowledged events are missing. `resumed` is the reading that the last start or replay left.
@@ -62,25 +64,27 @@ class FenceState:
         A running server loses no committed rows by itself, so somebody is replacing its tables. The fence does not show
         this if the dump lacks it, or was taken after its last raise.
         """
-        complete = self.complete
-        if complete is None or complete.server_run != self.seen.server_run or self.failover_until is not None:
+        last_complete = self.last_complete
+        if last_complete is None or last_complete.server_run != self.seen.server_run or self.failover_until is not None:
             return
         is_declared_over = (
-            resumed is not None and resumed.server_run == complete.server_run and resumed.number > complete.number
+            resumed is not None
+            and resumed.server_run == last_complete.server_run
+            and resumed.number > last_complete.number
         )
         self.restoring |= not is_declared_over
 
-    def is_over(self, now: FenceReading, resumed: FenceReading | None) -> bool:
+    def is_over(self, reading: FenceReading, resumed: FenceReading | None) -> bool:
         """Return whether a start or a replay has followed the restore. `resumed` is the reading that the last one left.
 
         It has if it lifted the pause in the row. It can also come before this process has written that pause, and then
         shows by being later than the last good reading.
         """
-        if now.paused:
+        if reading.paused:
             return False
-        if self.paused_at is not None and now.raised_at > max(self.paused_at, self.seen.raised_at):
+        if self.paused_at is not None and reading.raised_at > max(self.paused_at, self.seen.raised_at):
             return True
         # One from another run may have come with the dump. One above the fence was before the dump replaced the fence.
-        if resumed is None or resumed.server_run != now.server_run or resumed.raised_at > now.raised_at:
+        if resumed is None or resumed.server_run != reading.server_run or resumed.raised_at > reading.raised_at:
             return False
         return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number

@@ -67,7 +67,7 @@ class LossCheck:
         """Whether the last call of `missing` found that the stored checkpoint had moved back, as after a restore."""
         self.found_all = False
         """Whether the last call of `missing` has compared up to the last page, and has found nothing missing."""
-        self._after = 0
+        self._last_position = 0
 
     async def find_missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
@@ -77,10 +77,13 @@ class LossCheck:
         and to repeat.
         """
         while True:
-            checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Progress()
-            self.went_back, self._after = checked.checkpoint.after < self._after, checked.checkpoint.after
+            progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
+            self.went_back, self._last_position = (
+                progress.checkpoint.after < self._last_position,
+                progress.checkpoint.after,
+            )
             try:
-                return await self._since(checked, advance=advance)
+                return await self._find_missing_since(progress, advance=advance)
             except _CheckpointMoved:
                 continue
 
@@ -89,76 +92,82 @@ class LossCheck:
         if not event_ids:
             return set()
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        excuses = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
-        found = excuses.stored | excuses.discarded
-        rest = [one for one in event_ids if one not in found] if excuses.pruned_until else []
+        exemptions = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
+        exempt = exemptions.stored | exemptions.discarded
+        rest = [event_id for event_id in event_ids if event_id not in exempt] if exemptions.pruned_until else []
         async for event in fetch_events(self._client, self._subscription_id, rest):
-            if excuses.of(event.event_id, event.occurred_at):
-                found.add(event.event_id)
-        if excuses.removed_until and (rest := [one for one in event_ids if one not in found]):
+            if exemptions.reason_for(event.event_id, event.occurred_at):
+                exempt.add(event.event_id)
+        if exemptions.removed_until and (rest := [event_id for event_id in event_ids if event_id not in exempt]):
             # Retention has removed these from both sides since they were listed. If they were lost, `gone` finds that.
-            found |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
-        return found
+            exempt |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
+        return exempt
 
-    async def _since(self, checked: _Progress, *, advance: bool) -> list[str]:
-        place = checked.checkpoint
+    async def _find_missing_since(self, progress: _Progress, *, advance: bool) -> list[str]:
+        checkpoint = progress.checkpoint
         while True:
-            page = await self._page(place)
-            save = advance and place == checked.checkpoint and page.checkpoint != place
-            missing, checked = await self._compare(checked, page, save=save)
-            if unwanted := await self.find_exempt(missing):
-                page = msgspec.structs.replace(page, event_ids=[one for one in page.event_ids if one not in unwanted])
-                missing, checked = await self._compare(checked, page, save=save)
+            page = await self._fetch_page(checkpoint)
+            save = advance and checkpoint == progress.checkpoint and page.checkpoint != checkpoint
+            missing, progress = await self._compare_page(progress, page, save=save)
+            if exempt := await self.find_exempt(missing):
+                page = msgspec.structs.replace(
+                    page, event_ids=[event_id for event_id in page.event_ids if event_id not in exempt]
+                )
+                missing, progress = await self._compare_page(progress, page, save=save)
             if missing or page.next is msgspec.UNSET or (advance and page.recent):
                 self.found_all = not missing and page.next is msgspec.UNSET
                 return missing
-            place = page.next
+            checkpoint = page.next
 
-    async def _page(self, since: Checkpoint) -> AcknowledgedPage:
+    async def _fetch_page(self, since: Checkpoint) -> AcknowledgedPage:
         if page := await none_if_unsupported(self._client.list_acknowledged(self._subscription_id, since)):
             return page
         await self._client.get_subscription(self._subscription_id)  # raises if this is what was not found
         raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
 
-    async def _compare(self, checked: _Progress, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Progress]:
+    async def _compare_page(
+        self, progress: _Progress, page: AcknowledgedPage, *, save: bool
+    ) -> tuple[list[str], _Progress]:
         async def work(tx: Transaction) -> tuple[list[str], _Progress]:
-            missing, newest = await self._absent(tx, page.event_ids)
-            if save and await self._load(tx, lock=True) != checked:
+            missing, newest = await self._find_absent(tx, page.event_ids)
+            if save and await self._load_progress(tx, lock=True) != progress:
                 raise _CheckpointMoved
             if missing:
-                return missing, checked
+                return missing, progress
             if not save:
-                return [], checked
-            moved = _Progress(page.checkpoint, newest or checked.newest)
+                return [], progress
+            moved = _Progress(page.checkpoint, newest or progress.newest)
             await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
-            self._after = moved.checkpoint.after
+            self._last_position = moved.checkpoint.after
             return [], moved
 
         if not page.event_ids and not save:
-            return [], checked
+            return [], progress
         return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
 
-    async def _load(self, tx: Transaction, *, lock: bool = False) -> _Progress:
+    async def _load_progress(self, tx: Transaction, *, lock: bool = False) -> _Progress:
         try:
-            checked = msgspec.json.decode(
+            progress = msgspec.json.decode(
                 await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Progress
             )
         except msgspec.DecodeError:
             return _Progress()
-        if not checked.newest:
-            return checked
-        _, newest = await self._absent(tx, [checked.newest.rpartition(" ")[2]])
-        return checked if newest == checked.newest else _Progress()
+        if not progress.newest:
+            return progress
+        _, newest = await self._find_absent(tx, [progress.newest.rpartition(" ")[2]])
+        return progress if newest == progress.newest else _Progress()
 
-    async def _absent(self, tx: Transaction, event_ids: list[str]) -> tuple[list[str], str]:
+    async def _find_absent(self, tx: Transaction, event_ids: list[str]) -> tuple[list[str], str]:
         """Return the ids that are not in the inbox, and the time and id of the newest row that was seen."""
         if not event_ids:
             return [], ""
         # Ids begin with their time, so a range has most of them, and reading it costs a third of looking them up.
         between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
-        ((found, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
-        if absent := set(event_ids).difference((found or "").split(",")):
-            ((found, later),) = await tx.fetch(event_sql.SEEN_AMONG, {**self._scope, "event_ids": sorted(absent)})
-            absent.difference_update((found or "").split(","))
-            newest = max(newest or "", later or "")
-        return [one for one in event_ids if one in absent] if absent else [], newest or ""
+        ((stored_ids, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
+        if absent := set(event_ids).difference((stored_ids or "").split(",")):
+            ((stored_ids, newest_of_rest),) = await tx.fetch(
+                event_sql.SEEN_AMONG, {**self._scope, "event_ids": sorted(absent)}
+            )
+            absent.difference_update((stored_ids or "").split(","))
+            newest = max(newest or "", newest_of_rest or "")
+        return [event_id for event_id in event_ids if event_id in absent] if absent else [], newest or ""

@@ -59,11 +59,11 @@ async def find_recent_lost_tasks(
     try:
         async with asyncio.timeout(COMPARE_TIMEOUT_S):
             if is_brief:
-                chosen = await outbox.sample_without_result(since, SPOT_CHECKS)
-                keys += (one.key for one in await _lost_among(client, chosen, removed_until))
+                sample = await outbox.sample_without_result(since, SPOT_CHECKS)
+                keys += (entry.key for entry in await _lost_among(client, sample, removed_until))
             else:
                 async for page in find_lost_tasks(client, outbox, removed_until, since):
-                    keys += (one.key for one in page)
+                    keys += (entry.key for entry in page)
     except CannotReadTasks as error:
         unfinished = str(error)
     except TimeoutError:
@@ -90,12 +90,12 @@ async def _lost_among(
     client: OrbitClient, entries: list[OutboxEntry], removed_until: Callable[[], Awaitable[str | None]]
 ) -> list[OutboxEntry]:
     # The client joins these calls into a few requests.
-    known = await asyncio.gather(*(_is_in_orbit(client, one) for one in entries))
-    unknown = [one for one, has in zip(entries, known, strict=True) if not has]
+    known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in entries))
+    unknown = [entry for entry, is_known in zip(entries, known, strict=True) if not is_known]
     # Asked afterwards, because retention goes on meanwhile.
     if unknown and (until := await removed_until()):
         removed = parse_time(until, "removed_until")
-        unknown = [one for one in unknown if not _may_be_removed(one, removed)]
+        unknown = [entry for entry in unknown if not _may_be_removed(entry, removed)]
     return unknown
 
 
@@ -105,9 +105,9 @@ async def find_removed_tasks(
     """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `find_lost_tasks` does."""
     if not entries or not (until := await removed_until()):
         return []
-    old = [one for one in entries if _may_be_removed(one, parse_time(until, "removed_until"))]
-    known = await asyncio.gather(*(_is_in_orbit(client, one) for one in old))
-    return [one for one, has in zip(old, known, strict=True) if not has]
+    old = [entry for entry in entries if _may_be_removed(entry, parse_time(until, "removed_until"))]
+    known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in old))
+    return [entry for entry, is_known in zip(old, known, strict=True) if not is_known]
 
 
 async def _is_in_orbit(client: OrbitClient, entry: OutboxEntry) -> bool:

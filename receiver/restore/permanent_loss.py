@@ -63,17 +63,22 @@ class PermanentLosses:
         `missing` has lost events that Orbit still has. They are recorded too, in case Orbit removes them before a
         replay.
         """
-        before, gone, kept = await self._compare()
+        before, lost_for_good, replayable = await self._compare()
         await self._save(
-            before, _LossRecord(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MAX_RECORDED_IDS], before.dismissed)
+            before,
+            _LossRecord(
+                tuple(dict.fromkeys([*lost_for_good, *replayable, *missing]))[:MAX_RECORDED_IDS], before.dismissed
+            ),
         )
-        return gone
+        return lost_for_good
 
     async def dismiss(self) -> list[str]:
         """Like `find`, but also record the events as dismissed, so that they are not reported again."""
-        before, gone, kept = await self._compare()
-        await self._save(before, _LossRecord(tuple(kept), (*gone, *before.dismissed)[: 2 * MAX_RECORDED_IDS]))
-        return gone
+        before, lost_for_good, replayable = await self._compare()
+        await self._save(
+            before, _LossRecord(tuple(replayable), (*lost_for_good, *before.dismissed)[: 2 * MAX_RECORDED_IDS])
+        )
+        return lost_for_good
 
     async def removed_until(self) -> str | None:
         """Return the time up to which Orbit's retention has removed finished tasks, or None.
@@ -85,30 +90,39 @@ class PermanentLosses:
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored note, the lost events that Orbit has removed, and the lost events that it still has."""
-        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
+        record = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
         removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
-        times: dict[str, datetime | None] = {
-            one.event_id: parse_time(one.occurred_at, "occurred_at") for one in (removed.entries if removed else ())
+        occurred_at_of: dict[str, datetime | None] = {
+            entry.event_id: parse_time(entry.occurred_at, "occurred_at")
+            for entry in (removed.entries if removed else ())
         }
         # An event that was noted as missing gets no time, so that a later prune cannot hide its loss.
-        times |= dict.fromkeys(note.missing)
-        if not times:
-            return note, [], []
+        occurred_at_of |= dict.fromkeys(record.missing)
+        if not occurred_at_of:
+            return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        excuses = await read_exemptions(self._lanes, self._scope, names.others, times)
-        absent = [one for one, at in times.items() if not excuses.of(one, at) and not excuses.removed(at)]
-        absent = [one for one in absent if one not in note.dismissed]
-        kept = {event.event_id async for event in fetch_events(self._client, self._subscription_id, absent)}
-        return note, [one for one in absent if one not in kept], [one for one in absent if one in kept]
+        exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
+        absent = [
+            event_id
+            for event_id, occurred_at in occurred_at_of.items()
+            if not exemptions.reason_for(event_id, occurred_at) and not exemptions.is_removed_by_retention(occurred_at)
+        ]
+        absent = [event_id for event_id in absent if event_id not in record.dismissed]
+        replayable = {event.event_id async for event in fetch_events(self._client, self._subscription_id, absent)}
+        return (
+            record,
+            [event_id for event_id in absent if event_id not in replayable],
+            [event_id for event_id in absent if event_id in replayable],
+        )
 
     async def _load(self, transaction: Transaction) -> _LossRecord:
         return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
-    async def _save(self, before: _LossRecord, note: _LossRecord) -> None:
-        if note != before and await state.why_unusable(self._lanes) is None:
-            await self._lanes.run(partial(self._write, before, note), budget_s=state.CALL_TIMEOUT_S)
+    async def _save(self, before: _LossRecord, record: _LossRecord) -> None:
+        if record != before and await state.why_unusable(self._lanes) is None:
+            await self._lanes.run(partial(self._write, before, record), budget_s=state.CALL_TIMEOUT_S)
 
-    async def _write(self, before: _LossRecord, note: _LossRecord, transaction: Transaction) -> None:
+    async def _write(self, before: _LossRecord, record: _LossRecord, transaction: Transaction) -> None:
         stored = await state.setdefault(transaction, self._scope, self._name, "{}")
         if msgspec.json.decode(stored, type=_LossRecord) == before:  # otherwise, another process has just changed it
-            await state.write(transaction, self._scope, self._name, msgspec.json.encode(note).decode())
+            await state.write(transaction, self._scope, self._name, msgspec.json.encode(record).decode())

@@ -103,13 +103,13 @@ class ReplayHandler(Handler):
 
     def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
         super().__init__(handler, mistakes, reader)
-        self._places: dict[str, int] = {}
+        self._positions: dict[str, int] = {}
         self._acknowledged: Collection[str] = ()
 
     def expect(self, events: Sequence[Event], acknowledged: Collection[str]) -> None:
         """Take the next events, in the order of their calls, and the ids of those that were acknowledged."""
         self._acknowledged = acknowledged
-        self._places = {event.event_id: place for place, event in enumerate(events)}
+        self._positions = {event.event_id: position for position, event in enumerate(events)}
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Put a transaction's events back in order, because the store has sorted them by their keys.
@@ -117,7 +117,7 @@ class ReplayHandler(Handler):
         A batch function only gets events together that follow each other, so that none overtakes another function's.
         """
         calls = []
-        for _, run in groupby(sorted(events, key=lambda one: self._places[one.event_id]), self.function_for):
+        for _, run in groupby(sorted(events, key=lambda event: self._positions[event.event_id]), self.function_for):
             calls += super().split(list(run))
         return calls
 
@@ -146,10 +146,10 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
     for_store = admission.for_store | {"on_result": handler}
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
-        pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of `lanes`
+        pool(1, name="receiver-replay-aside") as side_lanes,  # a slow handler can occupy all of `lanes`
         InboxQueue(Store(lanes, **for_store), settings.transactions, in_order=handler is not None) as queue,
     ):
-        yield Replay(client, settings, queue, aside, admission.earlier_names, handler=handler)
+        yield Replay(client, settings, queue, side_lanes, admission.earlier_names, handler=handler)
 
 
 class Replay:
@@ -163,7 +163,7 @@ class Replay:
         client: OrbitClient,
         settings: ConsumeSettings,
         queue: InboxQueue,
-        aside: LanePool,
+        side_lanes: LanePool,
         earlier_names: Sequence[str],
         *,
         handler: ReplayHandler | None,
@@ -172,17 +172,17 @@ class Replay:
         self._client = client
         self._subscription_id = settings.subscription_id
         self._queue = queue
-        self._aside = aside
-        self._excuses = partial(read_exemptions, aside, settings.scope, earlier_names)
-        self._quarantine = Quarantine(aside, **settings.scope)
+        self._side_lanes = side_lanes
+        self._read_exemptions = partial(read_exemptions, side_lanes, settings.scope, earlier_names)
+        self._quarantine = Quarantine(side_lanes, **settings.scope)
         self._read_size = FIRST_READ_SIZE
         self.counts = ReplayCounts()
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         """Ask Orbit for a page of ids."""
-        ask = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
+        list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
         try:
-            page = await patiently(ask, RETRY_FOR_S)
+            page = await patiently(list_replay, RETRY_FOR_S)
         except HTTPError as error:
             if error.code != ErrorCode.NOT_FOUND:
                 raise
@@ -201,31 +201,35 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
-        if not dry_run and selection.source is ReplaySource.EARLIER and await why_unusable(self._aside) is not None:
+        if (
+            not dry_run
+            and selection.source is ReplaySource.EARLIER
+            and await why_unusable(self._side_lanes) is not None
+        ):
             # These events have no delivery that keeps `prune --tasks` from removing them. Without the table, the prune
             # could not record that, and the next replay would store them again.
             raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
-        ahead: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
+        prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
             page = first
             while True:
-                missing = await self._missing(page.entries)
+                missing = await self._find_missing(page.entries)
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
                 while missing and not dry_run:
-                    texts = await self._texts(missing)
-                    await ahead.put(list(zip(missing, texts, strict=False)))
+                    texts = await self._fetch_texts(missing)
+                    await prefetched.put(list(zip(missing, texts, strict=False)))
                     missing = missing[len(texts) :]
                 if page.next is UNSET:
                     break
                 page = await self.page(selection, page.next)
-            await ahead.put(None)
+            await prefetched.put(None)
 
         async def store() -> None:
-            while (batch := await ahead.get()) is not None:
+            while (batch := await prefetched.get()) is not None:
                 await self._store_batch(batch, selection.source)
                 progress(len(batch))
 
@@ -236,7 +240,7 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
-            held, changed = await compare_derived_tasks(self._client, self._aside)
+            held, changed = await compare_derived_tasks(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
             if held:
@@ -251,8 +255,8 @@ class Replay:
         after = None
         while True:
             page = await self.page(selection, after)
-            stored = (await self._excuses([one.event_id for one in page.entries])).stored
-            event_ids = [one.event_id for one in page.entries if one.event_id in stored]
+            stored = (await self._read_exemptions([entry.event_id for entry in page.entries])).stored
+            event_ids = [entry.event_id for entry in page.entries if entry.event_id in stored]
             for start in range(0, len(event_ids), READ_MAX):
                 note = partial(self._client.note_replayed, self._subscription_id, event_ids[start : start + READ_MAX])
                 if await none_if_unsupported(patiently(note, RETRY_FOR_S)) is None:
@@ -261,24 +265,24 @@ class Replay:
                 return True
             after = page.next
 
-    async def _missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
-        excuses = await self._excuses([one.event_id for one in entries])
+    async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
+        exemptions = await self._read_exemptions([entry.event_id for entry in entries])
         missing = []
         for entry in entries:
-            if count := excuses.of(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
-                setattr(self.counts, count, getattr(self.counts, count) + 1)
+            if reason := exemptions.reason_for(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
+                setattr(self.counts, reason, getattr(self.counts, reason) + 1)
             else:
                 missing.append(entry)
         self.counts.listed += len(entries)
         self.counts.missing += len(missing)
         return missing
 
-    async def _texts(self, entries: list[ReplayEntry]) -> list[str | None]:
-        ids = [one.event_id for one in entries[: self._read_size]]
+    async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
+        ids = [entry.event_id for entry in entries[: self._read_size]]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
         # Orbit measures every event that it is asked for, so ask for not many more than fit.
-        fitted = len(answer.texts)
-        self._read_size = min(READ_MAX, 2 * fitted if fitted < len(ids) else max(self._read_size, 2 * fitted))
+        received = len(answer.texts)
+        self._read_size = min(READ_MAX, 2 * received if received < len(ids) else max(self._read_size, 2 * received))
         return answer.texts
 
     async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]], source: ReplaySource) -> None:
@@ -295,22 +299,24 @@ class Replay:
             sets = [[one for one in wave if one is not None] for wave in zip_longest(*_group_by_original_task(events))]
         else:
             sets = [_order_versions(events)]
-            acknowledged = await self._acknowledged([entry for entry, _ in events], source)
+            acknowledged = await self._find_acknowledged([entry for entry, _ in events], source)
             self._handler.expect([event for _, event in sets[0]], acknowledged)
         for one_set in sets:
             left = one_set
             while left:
-                left = await self._store_set(left)
+                left = await self._store_events(left)
 
-    async def _acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
+    async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         """Return the ids of those events that were acknowledged."""
         if source is ReplaySource.ACKNOWLEDGED:
-            return {one.event_id for one in entries}
-        events = {one.delivery_id: one.event_id for one in entries if one.delivery_id is not UNSET}
-        ask = partial(filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, events)
-        return {events[one] for one in await patiently(ask, RETRY_FOR_S)}
+            return {entry.event_id for entry in entries}
+        event_of_delivery = {entry.delivery_id: entry.event_id for entry in entries if entry.delivery_id is not UNSET}
+        find_acked = partial(
+            filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, event_of_delivery
+        )
+        return {event_of_delivery[delivery_id] for delivery_id in await patiently(find_acked, RETRY_FOR_S)}
 
-    async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+    async def _store_events(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
         """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
         deadline = lease_clock.now() + RETRY_FOR_S
         left: list[int] = []

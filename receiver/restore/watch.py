@@ -56,11 +56,11 @@ class LossWatch:
         self._check = check
         self._lanes = lanes
         self._repair = repair
-        self._checked = asyncio.Event()
+        self._first_check_done = asyncio.Event()
         self._may_start = asyncio.Event()
-        self._usable = False
+        self._has_state_table = False
         self._task: asyncio.Task[None] | None = None
-        self._repairs = 0
+        self._repair_attempts = 0
         self._retry_at = 0.0
         self.missing: int | None = None
         self.lost_for_good = 0
@@ -69,7 +69,7 @@ class LossWatch:
         """Check now, and again and again until `close`. Wait for a repair, until it calls the function that it gets."""
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._checked.wait(), START_S)
+            await asyncio.wait_for(self._first_check_done.wait(), START_S)
             await self._may_start.wait()
 
     async def close(self) -> None:
@@ -79,36 +79,36 @@ class LossWatch:
             await asyncio.wait({self._task})
 
     async def _run(self) -> None:
-        said = None
+        logged_error_type = None
         while True:
             try:
-                await self._round()
-                said = None
+                await self._run_round()
+                logged_error_type = None
             except NodeTooOld:
                 pass  # the receiver has logged this at its start, and the node may be upgraded later
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
                 reason = str(error) if isinstance(error, DatabaseError | OrbitError) else type(error).__name__
-                if type(error) is not said:
+                if type(error) is not logged_error_type:
                     _log.warning("missing events not checked", reason=reason)
-                said = type(error)
-            self._checked.set()
+                logged_error_type = type(error)
+            self._first_check_done.set()
             self._may_start.set()
             await asyncio.sleep(EMBEDDED_EVERY_S if self._embedded else EVERY_S)
 
-    async def _round(self) -> None:
+    async def _run_round(self) -> None:
         if self._before is not None:
             await self._before()
-        if not self._usable and await state.why_unusable(self._lanes) is not None:
+        if not self._has_state_table and await state.why_unusable(self._lanes) is not None:
             return  # the receiver has logged this at its start
-        self._usable = True
+        self._has_state_table = True
         await self._compare()
-        self._checked.set()
+        self._first_check_done.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             await self._repair(self._may_start.set)
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
-            self._retry_at = clock() + backoff(self._repairs, EVERY_S, MAX_RETRY_DELAY_S)
-            self._repairs += 1
+            self._retry_at = clock() + backoff(self._repair_attempts, EVERY_S, MAX_RETRY_DELAY_S)
+            self._repair_attempts += 1
             await self._compare()
 
     async def _compare(self) -> None:
@@ -119,10 +119,10 @@ class LossWatch:
             await self._on_loss()  # before the loss is recorded, because a dump would fail to insert the same row
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
-            gone = len(await self._check.permanent_losses.record(missing))
-            if gone and not self.lost_for_good:
-                _log.error("events lost for good", at_least=gone, command="receiver status")
-            self.lost_for_good = gone
+            lost_for_good = len(await self._check.permanent_losses.record(missing))
+            if lost_for_good and not self.lost_for_good:
+                _log.error("events lost for good", at_least=lost_for_good, command="receiver status")
+            self.lost_for_good = lost_for_good
         if missing and not self.missing:
             _log.error(
                 "events missing",
@@ -132,5 +132,5 @@ class LossWatch:
             )
         elif self.missing and not missing:
             _log.info("missing events are back")
-            self._retry_at, self._repairs = 0.0, 0
+            self._retry_at, self._repair_attempts = 0.0, 0
         self.missing = len(missing)

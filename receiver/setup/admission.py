@@ -79,14 +79,14 @@ class Admission:
 
         Unlike `bind`, this does not write a missing database id, because a restore may be about to insert that row.
         """
-        ours, has_id = True, False
+        is_bound_database, has_id = True, False
         if self._binding is not None:
             database = await identify_database(transaction, self._settings)
-            ours, has_id = database.matches(self._binding), database.database_id is not None
+            is_bound_database, has_id = database.matches(self._binding), database.database_id is not None
         # A database without an id may yet become ours, on a server that has come back empty.
-        if self._check_server is not None and (ours or not has_id):
+        if self._check_server is not None and (is_bound_database or not has_id):
             await self._check_server(transaction)
-        if not ours:
+        if not is_bound_database:
             raise Refusal("this is not the database to which the subscription is bound")
 
     @contextmanager
@@ -108,8 +108,8 @@ class Admission:
         if pruned_until is None or self._settings.handler is None:
             return {}
         # Only a restored Orbit delivers an event that old, and the pruned inbox cannot recognise it as a duplicate.
-        old = {one.event_id for one in events if one.occurred_at <= pruned_until}
-        return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in old - self._requested}
+        too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
+        return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
 
     async def check_notes(self, transaction: Transaction) -> datetime | None:
         """Raise Refusal if the subscription was bound to another name, or only another instance has a handler.
@@ -117,19 +117,19 @@ class Admission:
         Return the time up to which `receiver prune --tasks` has removed events, or None.
         """
         settings, name = self._settings, self._settings.consumer_name
-        of_names = names.NOTE_PREFIX + settings.subscription_id
-        asked = {
+        names_note = names.NOTE_PREFIX + settings.subscription_id
+        parameters = {
             "owners": [name, SHARED_OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],
-            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, of_names],
+            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, names_note],
         }
-        rows = await transaction.fetch(state.OF_OWNERS, asked) if self._has_state else []
+        rows = await transaction.fetch(state.OF_OWNERS, parameters) if self._has_state else []
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
-        if text := notes.get((SHARED_OWNER, of_names)):
-            now = msgspec.json.decode(text, type=names.ReceiverNames)
-            if now.current != name or not set(now.others) <= set(self.earlier_names):
+        if text := notes.get((SHARED_OWNER, names_note)):
+            recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)
+            if recorded_names.current != name or not set(recorded_names.others) <= set(self.earlier_names):
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")
         pruned = (parse_time(value, note) for _, note, value in rows if note == state.TASKS_PRUNED_UNTIL)
         return max(pruned, default=None)

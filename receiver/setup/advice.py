@@ -51,15 +51,15 @@ def for_subscription(error: Exception) -> str:
 
 def excess_privileges(grants: Iterable[str], database: str) -> list[str]:
     """Return the privileges of TOO_MUCH that these lines of SHOW GRANTS give for the receiver's tables."""
-    found: set[str] = set()
+    excess: set[str] = set()
     for line in grants:
         grant = _GRANT.match(line)
         if grant is None or not _matches_database(grant["database"], database):
             continue
         if grant["table"] == "*" or grant["table"].strip("`") in metadata.tables:
-            given = {one.strip() for one in grant["privileges"].split(",")}
-            found |= set(UNNEEDED_PRIVILEGES) if "ALL PRIVILEGES" in given else given & {*UNNEEDED_PRIVILEGES}
-    return [one for one in UNNEEDED_PRIVILEGES if one in found]
+            granted = {privilege.strip() for privilege in grant["privileges"].split(",")}
+            excess |= set(UNNEEDED_PRIVILEGES) if "ALL PRIVILEGES" in granted else granted & {*UNNEEDED_PRIVILEGES}
+    return [privilege for privilege in UNNEEDED_PRIVILEGES if privilege in excess]
 
 
 def _matches_database(granted: str, database: str) -> bool:
@@ -67,6 +67,6 @@ def _matches_database(granted: str, database: str) -> bool:
     if granted == "*":
         return True
     # A backslash and the character after it are one sign, which is no wildcard.
-    signs = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
-    pattern = "".join({"_": ".", "%": ".*"}.get(sign, re.escape(sign[-1])) for sign in signs)
+    tokens = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
+    pattern = "".join({"_": ".", "%": ".*"}.get(token, re.escape(token[-1])) for token in tokens)
     return re.fullmatch(pattern, database, re.DOTALL) is not None

@@ -177,10 +177,12 @@ async def rebind(
     after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
     # This follows Orbit's answer, so that a credential that may not rebind cannot make the database forget its handler.
     await _store_identity(lane, settings, database_id, handler=request.handler)
-    left = _binding_of(before)
+    old_binding = _binding_of(before)
     # A node of 0.2.0 does not remember the name.
-    also = [left.name] if left and left.handler and left.name != settings.consumer_name else []
-    await _store_names(lane, settings, after or before, also)
+    extra_names = (
+        [old_binding.name] if old_binding and old_binding.handler and old_binding.name != settings.consumer_name else []
+    )
+    await _store_names(lane, settings, after or before, extra_names)
     return after
 
 
@@ -192,12 +194,14 @@ async def _store_names(
     Instances that still run under an earlier name then pause.
     """
     queue_id = settings.scope["queue_id"]
-    known = await names.read_names(lane, settings.scope, subscription, also)
-    if known.earlier and known != (await names.read_recorded_names(lane, queue_id)).get(settings.subscription_id):
-        work = partial(names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
+    all_names = await names.read_names(lane, settings.scope, subscription, also)
+    if all_names.earlier and all_names != (await names.read_recorded_names(lane, queue_id)).get(
+        settings.subscription_id
+    ):
+        work = partial(names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names)
         await _commit(lane, work)
-    if known.others:
-        await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=known)))
+    if all_names.others:
+        await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
 
 
 async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:

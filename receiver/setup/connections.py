@@ -29,18 +29,18 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
         limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_TIMEOUT_S))[0][0] or 0)
-    own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
-    own += settings.node_connections
-    chosen = settings.max_connections
+    own_connections = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
+    own_connections += settings.node_connections
+    configured = settings.max_connections
     fewest = MIN_CONNECTIONS * (2 if settings.embedded else 1)
-    if chosen is not None and chosen < fewest:
+    if configured is not None and configured < fewest:
         effect = f"the receiver and its embedded node need {MIN_CONNECTIONS} each, so they have up to {fewest}"
-        _log.warning("RECEIVER_MAX_CONNECTIONS is too low", chosen=chosen, effect=effect)
-    if todo := advice_for_limit(limit, own, settings.slots, fewest=fewest, chosen=chosen is not None):
+        _log.warning("RECEIVER_MAX_CONNECTIONS is too low", chosen=configured, effect=effect)
+    if todo := advice_for_limit(limit, own_connections, settings.slots, fewest=fewest, chosen=configured is not None):
         _log.warning(
             "this process can use up the connections of its account",
             max_user_connections=limit,
-            own=own,
+            own=own_connections,
             of_tasks=settings.slots,
             effect="MySQL then refuses its tasks and the application's other processes with error 1226 or 1203",
             todo=todo,
@@ -56,7 +56,9 @@ def advice_for_limit(limit: int, own: int, slots: int, *, fewest: int, chosen: b
     if limit == 0 or (own + slots) * (1 if chosen else 2) < limit:
         return None
     fitting = max(fewest, (limit - 1) // 2 - slots)
-    raise_it = "raise the account's MAX_USER_CONNECTIONS"
+    raise_limit = "raise the account's MAX_USER_CONNECTIONS"
     if fitting + slots >= limit:
-        return f"{raise_it}, or set {CONNECTIONS_VARIABLE}={fewest}" + (" and lower the concurrency" if slots else "")
-    return f"set {CONNECTIONS_VARIABLE}={fitting}, or {raise_it}"
+        return f"{raise_limit}, or set {CONNECTIONS_VARIABLE}={fewest}" + (
+            " and lower the concurrency" if slots else ""
+        )
+    return f"set {CONNECTIONS_VARIABLE}={fitting}, or {raise_limit}"

@@ -59,7 +59,7 @@ async def _refuse_existing_tables(lane: Lane) -> None:
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
-        refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
-        raise refused(f"the table {existing[0]} already exists; run init only once for a database")
+        error_class = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
+        raise error_class(f"the table {existing[0]} already exists; run init only once for a database")
     if present >= ORBIT_TABLES:
         raise InstallRefused("the database has the platform's tables; the receiver needs a separate database")

@@ -46,7 +46,7 @@ class Probe:
     def __init__(self, lane: Lane, **for_store: Any) -> None:
         self.lane = lane
         self.store = Store(lane, **for_store)
-        self._proving: dict[str, str] | None = None
+        self._proof_row: dict[str, str] | None = None
         """The key of the row that an unfinished or failed `prove_commit` has used. The next one uses it again."""
 
     def checks(self) -> Mapping[str, Callable[[], Awaitable[object]]]:
@@ -75,8 +75,8 @@ class Probe:
                 with suppress(EventRefused):
                     await self.store.apply(in_doubt)
         except (NotCommitted, CommitUnconfirmed) as error:
-            facts = {"errno": error.errno, "kind": str(error.kind), "reason": str(error)}
-            _log.warning("database still unavailable", **facts, probes=probes)
+            log_fields = {"errno": error.errno, "kind": str(error.kind), "reason": str(error)}
+            _log.warning("database still unavailable", **log_fields, probes=probes)
         except DatabaseRefused as error:
             _log.error("database refused", reason=str(error), probes=probes)
         else:
@@ -90,7 +90,7 @@ class Probe:
         Safe to cancel.
         """
         task_id = _fake_id()
-        new, stale, *group = (
+        new, stale, *batch = (
             record_of(_fake_event(self.store.scope["queue_id"], *task), **self.store.scope)
             for task in ((task_id, 2), (task_id, 1), (_fake_id(), 1), (_fake_id(), 1))
         )
@@ -98,7 +98,7 @@ class Probe:
         async def work(transaction: Transaction) -> None:
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
-            await self.store.write(group, None, transaction, compare=False)
+            await self.store.write(batch, None, transaction, compare=False)
             await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
@@ -120,15 +120,15 @@ class Probe:
 
         async def work(transaction: Transaction) -> None:
             # After a failure, wait for the session that was left behind, instead of leaving one more.
-            self._proving = self._proving or await self._row_for_proof(transaction)
-            await transaction.execute(sql.MOVE_TIME, self._proving)
-            await transaction.execute(sql.MOVE_TIME_BACK, self._proving)
+            self._proof_row = self._proof_row or await self._row_for_proof(transaction)
+            await transaction.execute(sql.MOVE_TIME, self._proof_row)
+            await transaction.execute(sql.MOVE_TIME_BACK, self._proof_row)
 
         try:
             await self.lane.run(work, budget_s=budget_s)
         except _NoFreeRow:
             return False
-        self._proving = None
+        self._proof_row = None
         return True
 
     async def _row_for_proof(self, transaction: Transaction) -> dict[str, str]:

@@ -52,24 +52,24 @@ def similar_option(name: str, options: Iterable[str]) -> str | None:
 
 
 def _split_prefix(name: str) -> tuple[str, str]:
-    found = _NAME.fullmatch(name)
-    return (found[1], found[2]) if found else ("", "")
+    match = _NAME.fullmatch(name)
+    return (match[1], match[2]) if match else ("", "")
 
 
-def _resembles(given: str, ours: str) -> bool:
-    if given.startswith("_"):
+def _resembles(candidate: str, ours: str) -> bool:
+    if candidate.startswith("_"):
         return False
-    if given.replace("_", "") == ours.replace("_", ""):
+    if candidate.replace("_", "") == ours.replace("_", ""):
         return True
-    words, our_words = given.split("_"), ours.split("_")
+    words, our_words = candidate.split("_"), ours.split("_")
     return len(ours) > _SHORT_WORD and len(words) == len(our_words) and all(map(_is_same_word, words, our_words))
 
 
-def _is_same_word(given: str, ours: str) -> bool:
-    if _ENDING.sub("", given) == _ENDING.sub("", ours):
+def _is_same_word(candidate: str, ours: str) -> bool:
+    if _ENDING.sub("", candidate) == _ENDING.sub("", ours):
         return True
     # This finds a letter that is missing, added, wrong or in the wrong place.
-    return not _deletion_variants(given).isdisjoint(_deletion_variants(ours))
+    return not _deletion_variants(candidate).isdisjoint(_deletion_variants(ours))
 
 
 def _deletion_variants(word: str) -> set[str]:

@@ -45,19 +45,19 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
     # one that created the subscription, so a window that was changed since then causes no conflict, and is kept.
     key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
-    types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
-    wanted = CreateSubscription(queue_id=queue_id, event_types=types)
-    for one in (await _list_visible_subscriptions(client)).subscriptions:
+    types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
+    request = CreateSubscription(queue_id=queue_id, event_types=types)
+    for subscription in (await _list_visible_subscriptions(client)).subscriptions:
         # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
-        if one.earlier_names and one.binding and one.binding.name == settings.consumer_name:
-            return one
+        if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
+            return subscription
     try:
-        return await client.create_subscription(key, wanted)
+        return await client.create_subscription(key, request)
     except HTTPError as error:
         if error.code != "IDEMPOTENCY_CONFLICT":
             raise
     # The subscription may have the earlier default window, which an older node takes for a different request.
-    return await client.create_subscription(key, replace(wanted, window=_LEGACY_WINDOW))
+    return await client.create_subscription(key, replace(request, window=_LEGACY_WINDOW))
 
 
 async def list_other_receivers(settings: Settings) -> list[str]:
@@ -86,17 +86,17 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     if settings.subscription_id:
         return settings
     if client is None:
-        async with OrbitClient(settings.url, settings.credentials) as own:
-            return await with_subscription(settings, own)
+        async with OrbitClient(settings.url, settings.credentials) as own_client:
+            return await with_subscription(settings, own_client)
     page = await client.list_subscriptions()
     if settings.embedded and not page.subscriptions:  # so that `status` and `doctor` work before the first worker
         return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
     name, names = settings.consumer_name, _receiver_names(page, settings.credentials.queue_id)
-    found = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
-    if len(found) == 1:
-        return dataclasses.replace(settings, subscription_id=found[0])
-    if found:
-        reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(found)}"
+    matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
+    if len(matching) == 1:
+        return dataclasses.replace(settings, subscription_id=matching[0])
+    if matching:
+        reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
     elif page.subscriptions and page.keys is UNSET:
         reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
     else:
@@ -113,12 +113,12 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
 def _receiver_names(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
     """Map subscription ids to receiver names: the name in the binding, or else the name in the idempotency key."""
     names = {}
-    for one in page.subscriptions:
-        key = (page.keys or {}).get(one.subscription_id, "")
-        if one.binding and one.queue_id == queue_id:
-            names[one.subscription_id] = one.binding.name
+    for subscription in page.subscriptions:
+        key = (page.keys or {}).get(subscription.subscription_id, "")
+        if subscription.binding and subscription.queue_id == queue_id:
+            names[subscription.subscription_id] = subscription.binding.name
         elif key.startswith(_KEY_PREFIX) and key.endswith(f".{queue_id}"):
-            names[one.subscription_id] = key.removeprefix(_KEY_PREFIX).removesuffix(f".{queue_id}")
+            names[subscription.subscription_id] = key.removeprefix(_KEY_PREFIX).removesuffix(f".{queue_id}")
     return names
 
 

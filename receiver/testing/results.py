@@ -69,7 +69,7 @@ def make_event(
     if state not in _EVENT_TYPE_BY_STATE:
         raise ValueError(f"state: must be one of {', '.join(_EVENT_TYPE_BY_STATE)}")
     try:
-        written = None if result is None else msgspec.Raw(payload_of(result))
+        result_json = None if result is None else msgspec.Raw(payload_of(result))
     except Unfit as error:
         raise ValueError(f"result: {error.part} has no JSON") from None
     event = {
@@ -80,7 +80,7 @@ def make_event(
         "task_version": str(task_version),
         "state": state,
         "occurred_at": datetime.now(UTC),
-        "result": written,
+        "result": result_json,
         "error_code": "TEST" if RULES[_EVENT_TYPE_BY_STATE[state]].error_code is Presence.REQUIRED else None,
         **members,
     }

@@ -82,16 +82,18 @@ async def run_tasks(
                 handler = _find_handler(app, task)
                 task_id = new_id()
                 # As in a relay, the row notes its queue, because its result can only be found with that.
-                chosen = None if queue_id else QUEUE_ID
-                values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen}
+                chosen_queue_id = None if queue_id else QUEUE_ID
+                values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen_queue_id}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
                 await lane.run(mark, budget_s=STORE_TIMEOUT_S)
                 if await _is_revoked(app, RevocationReader(lane, queue_id or QUEUE_ID), task, key):
-                    ended: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
+                    outcome_fields: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
                 else:
-                    ended = await _run_with_retries(handler, task, key, task_id, raise_errors=raise_errors)
-                about = {"key": key, "handler": task.handler, "labels": task.labels or None}
-                events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
+                    outcome_fields = await _run_with_retries(handler, task, key, task_id, raise_errors=raise_errors)
+                task_fields = {"key": key, "handler": task.handler, "labels": task.labels or None}
+                events.append(
+                    make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **task_fields, **outcome_fields)
+                )  # type: ignore[arg-type]
                 store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
                 await (store() if raise_errors else _store_with_retries(lane, events[-1], store))
     return events
@@ -166,13 +168,13 @@ async def _run_with_retries(
 
     This repeats Orbit's rules for retries, so a test checks that the two agree.
     """
-    uncertain, most = False, task.retry.max_attempts
-    for number in range(1, most + 1):
+    uncertain, max_attempts = False, task.retry.max_attempts
+    for number in range(1, max_attempts + 1):
         context = TaskContext(
             task_id=task_id,
             attempt_id=new_id(),
             attempt_number=number,
-            max_attempts=most,
+            max_attempts=max_attempts,
             deadline=time.monotonic() + task.retry.attempt_timeout_ms / 1000,
             effect_uncertain=uncertain,
             concurrency_key=task.concurrency_key or None,

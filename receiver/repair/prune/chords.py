@@ -64,9 +64,9 @@ class MessageText(NamedTuple):
     is_whole: bool
     sent_at: datetime
 
-    def mentioned_groups(self, chords: Iterable[str]) -> set[str]:
+    def mentioned_groups(self, group_ids: Iterable[str]) -> set[str]:
         """Return those of these groups' ids that the message has."""
-        return {chord for chord in chords if chord.encode() in self.text}
+        return {group_id for group_id in group_ids if group_id.encode() in self.text}
 
     def may_lead_to(self, chord: IncompleteChord, *, is_blocked: bool) -> bool:
         """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
@@ -83,18 +83,18 @@ def is_searchable(group_id: str) -> bool:
 
 def decode_for_search(message: Mapping[str, Any]) -> MessageText:
     """Decode a stored message of Celery as far as that runs no code. No I/O. Raises what a malformed one leads to."""
-    text, types = json.dumps(message).encode(), []
+    text, content_types = json.dumps(message).encode(), []
     compression = message["headers"].get("compression")
     if message.get("content-type"):
-        types.append(message["content-type"])
+        content_types.append(message["content-type"])
         body = b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else b""
         if compression == _ZLIB and (plain := _decompress(body)) is not None:
             body, compression = plain, None
         text += body
     if callback := message.get("end", {}).get("callback"):
-        types.append(callback["type"])
+        content_types.append(callback["type"])
         text += b64decode(callback["value"])
-    is_whole = _SEARCHABLE_TYPES.issuperset(types) and not compression
+    is_whole = _SEARCHABLE_TYPES.issuperset(content_types) and not compression
     return MessageText(text, is_whole, datetime.fromtimestamp(message.get("sent_at", 0), UTC).replace(tzinfo=None))
 
 
@@ -109,24 +109,28 @@ def _decompress(body: bytes) -> bytes | None:
 
 
 async def find_abandoned_chords(
-    rows: RowReader, names: Sequence[str], chords: Iterable[IncompleteChord]
+    rows: RowReader, receiver_names: Sequence[str], chords: Iterable[IncompleteChord]
 ) -> set[IncompleteChord]:
     """Return the chords that no task leads to. `names` are those of the views. Raises NotCommitted. Safe to cancel."""
-    left = set(chords)
-    if not left:
-        return left
-    async for key, state, request in _read_unsuccessful_rows(rows, names):
+    abandoned = set(chords)
+    if not abandoned:
+        return abandoned
+    async for key, state, request in _read_unsuccessful_rows(rows, receiver_names):
         if (message := await read_message(rows, request, _decrypt_and_decode)) is not None:
             is_blocked = state == RowState.BLOCKED
-            left = {one for one in left if one.key == key or not message.may_lead_to(one, is_blocked=is_blocked)}
-        if not left:
+            abandoned = {
+                chord
+                for chord in abandoned
+                if chord.key == key or not message.may_lead_to(chord, is_blocked=is_blocked)
+            }
+        if not abandoned:
             break
-    return left
+    return abandoned
 
 
-async def _read_unsuccessful_rows(rows: RowReader, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
-    async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(names), begun=await rows.now()):
-        for keys in split_into_batches((key, size) for key, size, counts in page if counts):
+async def _read_unsuccessful_rows(rows: RowReader, receiver_names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
+    async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(receiver_names), begun=await rows.now()):
+        for keys in split_into_batches((key, size) for key, size, is_unsuccessful in page if is_unsuccessful):
             for row in await run_paced(rows.fetch(REQUESTS, keys=keys)):
                 yield row
 

@@ -33,18 +33,18 @@ class Commit(Protocol):
         """Return what `work` has returned, after the COMMIT."""
 
 
-async def run_paced(step: Awaitable[T]) -> T:
+async def run_paced(operation: Awaitable[T]) -> T:
     """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
-    begun = time.monotonic()
-    done = await step
-    await asyncio.sleep((time.monotonic() - begun) / 2)
-    return done
+    started_at = time.monotonic()
+    result = await operation
+    await asyncio.sleep((time.monotonic() - started_at) / 2)
+    return result
 
 
 async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) -> list[list[OutboxEntry]]:
     """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
-    size_of = await outbox.read_request_sizes(rows, [one.key for one in entries])
-    return list(split_into_batches((one, size_of[one.key]) for one in entries))
+    size_of = await outbox.read_request_sizes(rows, [entry.key for entry in entries])
+    return list(split_into_batches((entry, size_of[entry.key]) for entry in entries))
 
 
 async def can_still_run(client: OrbitClient, key: str) -> bool:

@@ -44,29 +44,31 @@ class Dependencies:
         if not (wanted := set(keys)):
             return set()
         # In the order in which keys move, so that none slips by.
-        found = await self._in_requests(wanted, self._queue_id) | await self._in_requests(wanted, NO_QUEUE)
+        needed = await self._keys_named_by_new_rows(wanted, self._queue_id) | await self._keys_named_by_new_rows(
+            wanted, NO_QUEUE
+        )
         members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
-        return found.union((key for (key,) in members), await keys_with_receipts(self._rows, wanted))
+        return needed.union((key for (key,) in members), await keys_with_receipts(self._rows, wanted))
 
     async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
         """Return those of these events that must stay, with their views."""
-        staying = await self.needed_keys(key for one in events for key in one.keys)
-        return [one for one in events if one.keys & staying]
+        needed = await self.needed_keys(key for event in events for key in event.keys)
+        return [event for event in events if event.keys & needed]
 
     async def removable_entries(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
         """Leave out the rows of the outbox that must stay."""
-        staying = await self.needed_keys(one.key for one in entries)
-        return [one for one in entries if one.key not in staying]
+        needed = await self.needed_keys(entry.key for entry in entries)
+        return [entry for entry in entries if entry.key not in needed]
 
-    async def _in_requests(self, wanted: set[str], queue_id: str) -> set[str]:
+    async def _keys_named_by_new_rows(self, wanted: set[str], queue_id: str) -> set[str]:
         """Look at the blocked rows whose joins no receiver has made yet."""
-        found: set[str] = set()
+        named_keys: set[str] = set()
         fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
         async for rows in keyset_pages(fetch, at=None, after=""):
-            for _, _, text in rows:
+            for _, _, after_json in rows:
                 with suppress(msgspec.MsgspecError):  # the row will be refused
-                    found |= wanted.intersection(after.decode_after(text).keys)
-        return found
+                    named_keys |= wanted.intersection(after.decode_after(after_json).keys)
+        return named_keys
 
     async def find_blocking_failures(self, most: int) -> list[str]:
         """Return up to `most` keys of the tasks whose ends hold another task, and which a person can so repair.
@@ -75,8 +77,8 @@ class Dependencies:
         """
         keys: dict[str, None] = {}
         fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)
-        async for held in keyset_pages(fetch, at=None, after=""):
-            for _, join_id, run in held:
+        async for held_joins in keyset_pages(fetch, at=None, after=""):
+            for _, join_id, run in held_joins:
                 failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)
                 keys |= dict.fromkeys(key for (key,) in failed)
                 if len(keys) >= most:

@@ -66,17 +66,17 @@ async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> lis
     writes: list[BoundStatement] = []
     pieces = []
     for result_id, has_expired, content in locked:
-        this = {"id": result_id, "part": part}
+        primary_key = {"id": result_id, "part": part}
         if not has_expired:
-            writes.append((statements.POSTPONE_UNTIL_EXPIRY, this))
+            writes.append((statements.POSTPONE_UNTIL_EXPIRY, primary_key))
         elif result_id in needed:
-            writes.append((statements.POSTPONE, {**this, "seconds": needed[result_id]}))
+            writes.append((statements.POSTPONE, {**primary_key, "seconds": needed[result_id]}))
         else:
-            writes.append((statements.DELETE, this))
+            writes.append((statements.DELETE, primary_key))
             if not part.startswith(
                 CHORD_COPY_PREFIX
             ):  # a copy shares its pieces with the task's state, which may stay longer
-                pieces += [(result_id, one) for one in referenced_parts(content)]
+                pieces += [(result_id, piece) for piece in referenced_parts(content)]
     if writes:
         await tx.together(*writes)
     return pieces
@@ -100,6 +100,6 @@ async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, 
 
 
 async def _delete_piece(result_id: str, part: str, tx: Transaction) -> None:
-    this = {"id": result_id, "part": part}
-    if await tx.fetch(statements.LOCK_PIECE, this):
-        await tx.execute(statements.DELETE, this)
+    primary_key = {"id": result_id, "part": part}
+    if await tx.fetch(statements.LOCK_PIECE, primary_key):
+        await tx.execute(statements.DELETE, primary_key)

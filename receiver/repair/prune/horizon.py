@@ -44,7 +44,7 @@ async def read_horizon(client: OrbitClient) -> Horizon:
     leased_or_expired: set[str] = set()
     pending: list[DeliveryRecord] = []
     oldest: list[DeliveryRecord] = []
-    for subscription_id in (one.subscription_id for one in subscriptions):
+    for subscription_id in (subscription.subscription_id for subscription in subscriptions):
         first, first_pending, leased, expired = await asyncio.gather(
             client.list_deliveries(subscription_id, limit=1),
             client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
@@ -53,7 +53,7 @@ async def read_horizon(client: OrbitClient) -> Horizon:
         )
         oldest += first.deliveries
         pending += first_pending.deliveries
-        leased_or_expired.update(one.event_id for one in (*leased, *expired))
+        leased_or_expired.update(delivery.event_id for delivery in (*leased, *expired))
     return Horizon(pending=_earliest(pending), leased_or_expired=frozenset(leased_or_expired), oldest=_earliest(oldest))
 
 
@@ -68,4 +68,4 @@ def settled_until(status: RemovalStatus) -> datetime:
 
 
 def _earliest(deliveries: list[DeliveryRecord]) -> datetime | None:
-    return min((parse_time(one.created_at, "created_at") - CLOCK_MARGIN for one in deliveries), default=None)
+    return min((parse_time(delivery.created_at, "created_at") - CLOCK_MARGIN for delivery in deliveries), default=None)

@@ -45,8 +45,8 @@ class JoinCleanup(Cleanup):
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
         """Remove the joins whose tasks need their members no more."""
-        async for page in self._old(JoinState, cutoffs.finished):
-            await self._remove([one for one in page if not one.is_open_chord and await self._is_due(one, cutoffs)])
+        async for page in self._old_joins(JoinState, cutoffs.finished):
+            await self._remove([join for join in page if not join.is_open_chord and await self._is_due(join, cutoffs)])
 
     async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
         if join.chosen_queue_id not in {None, self._queue_id}:
@@ -63,30 +63,30 @@ class JoinCleanup(Cleanup):
 
     async def remove_broken_chords(self, before: datetime) -> None:
         """Remove the chords that have stood still since this time, and that nobody can repair. It reads the outbox."""
-        async for page in self._old(OPEN_JOIN_STATES, before):
+        async for page in self._old_joins(OPEN_JOIN_STATES, before):
             chords = {
-                IncompleteChord(one.id.removeprefix(CHORD_PREFIX), one.key, one.changed_at): one
-                for one in page
-                if one.is_open_chord
+                IncompleteChord(join.id.removeprefix(CHORD_PREFIX), join.key, join.changed_at): join
+                for join in page
+                if join.is_open_chord
             }
-            broken = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
-            await self._remove([chords[chord] for chord in broken])
+            abandoned = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
+            await self._remove([chords[chord] for chord in abandoned])
 
     async def remove_rows_without_chords(self, before: datetime) -> None:
         """Remove the blocked rows from before this time whose chords were removed, or have been sent again."""
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
-            old = [one for one in page if one.created_at < before]
+            old = [entry for entry in page if entry.created_at < before]
             if (
-                rows := await if_migrated(self._rows.fetch(pruning.WAITING_KEYS, keys=[one.key for one in old]))
+                rows := await if_migrated(self._rows.fetch(pruning.WAITING_KEYS, keys=[entry.key for entry in old]))
             ) is None:
                 return
             waiting = {key for (key,) in rows}
-            for entries in await split_outbox_entries(self._rows, [one for one in old if one.key not in waiting]):
+            for entries in await split_outbox_entries(self._rows, [entry for entry in old if entry.key not in waiting]):
                 if await run_paced(self._commit(partial(remove_entries, entries))):
-                    _log.warning("chords given up", keys=", ".join(one.key for one in entries))
+                    _log.warning("chords given up", keys=", ".join(entry.key for entry in entries))
 
-    async def _old(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
+    async def _old_joins(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
         if not await self.exist():
             return
         fetch = partial(

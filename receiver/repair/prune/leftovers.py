@@ -36,7 +36,7 @@ class LeftoverCleanup(Cleanup):
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
-        async for body in self._bodies(LONG_AGO, before):
+        async for body in self._bodies_between(LONG_AGO, before):
             # A person's retry has the same reference, but no row in the outbox.
             if not body.in_outbox and not await can_still_run(self._client, body.key):
                 await self._remove_body(body)
@@ -47,11 +47,11 @@ class LeftoverCleanup(Cleanup):
         Until then, its time is far ahead; see `receiver.celery.messages.large.with_delayed_pruning`. Call this before rows leave
         there.
         """
-        async for body in self._bodies(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
+        async for body in self._bodies_between(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
             if body.in_outbox:
                 await run_paced(self._commit(partial(bodies.reset_age, body)))
 
-    async def _bodies(self, since: datetime, before: datetime) -> AsyncIterator[bodies.OldBody]:
+    async def _bodies_between(self, since: datetime, before: datetime) -> AsyncIterator[bodies.OldBody]:
         fetch = partial(self._rows.fetch_if_migrated, bodies.SELECT_OLD, before=before, most=PAGE_SIZE)
         async for rows in keyset_pages(fetch, at=since, after=""):
             for body in map(bodies.OldBody._make, rows):
@@ -78,13 +78,13 @@ class LeftoverCleanup(Cleanup):
         oldest = rows[0][0] if rows else before
         if oldest >= before:
             return
-        async for task in self._open_tasks():
+        async for task in self._unfinished_tasks():
             if task.created_at <= oldest + REVOCATION_REACH:
                 return
             before = min(before, task.created_at - REVOCATION_REACH)
         await self._repeat(partial(_delete_revocations, before, queues))
 
-    async def _open_tasks(self) -> AsyncIterator[OutboxEntry]:
+    async def _unfinished_tasks(self) -> AsyncIterator[OutboxEntry]:
         """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
         unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
         for pages in (*unsent, self._outbox.pages_without_result()):

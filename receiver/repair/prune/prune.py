@@ -53,7 +53,7 @@ class PruneCounts(NamedTuple):
 
     def plus(self, other: PruneCounts) -> PruneCounts:
         """Return the sum."""
-        return PruneCounts(*(one + another for one, another in zip(self, other, strict=True)))
+        return PruneCounts(*(count + other_count for count, other_count in zip(self, other, strict=True)))
 
 
 class Pruner:
@@ -75,24 +75,24 @@ class Pruner:
         state_dsn: DSN | None = None,
     ) -> None:
         self._lane = Lane(dsn, _TIMES, name="receiver-prune")
-        self._state = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
+        self._state_lane = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = RowReader(self._lane, self._scope, _TIMES.statement_s, _TRIES)
-        self._awaited = Dependencies(self._state, queue_id)
+        self._dependencies = Dependencies(self._state_lane, queue_id)
         self._progress = progress
-        self._quarantine = False  # an older receiver has no table for refused events
+        self._has_quarantine = False  # an older receiver has no table for refused events
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.gather(self._lane.close(), self._state.close())
+        await asyncio.gather(self._lane.close(), self._state_lane.close())
 
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
-        found = await self._rows.now() - older_than
-        return found if horizon is None else min(found, horizon.replace(tzinfo=None))
+        cutoff = await self._rows.now() - older_than
+        return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
 
     async def has_events(self) -> bool:
         """Return whether the database has any events of this consumer and queue."""
@@ -101,13 +101,13 @@ class Pruner:
     async def prune_results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> PruneCounts:
         """Remove the results of events that were stored before this time, except the events in `without`."""
         pruned = PruneCounts()
-        async for event_ids in self._batches(before, without, every=False):
-            work = partial(self._shorten, event_ids=event_ids, dry_run=dry_run)
-            pruned = pruned.plus(await self._run(work, dry_run=dry_run))
+        async for event_ids in self._old_event_batches(before, without, whole_tasks=False):
+            work = partial(self._strip_results, event_ids=event_ids, dry_run=dry_run)
+            pruned = pruned.plus(await self._run_locked(work, dry_run=dry_run))
         return pruned
 
-    async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
-        done = PruneCounts()
+    async def _strip_results(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
+        counts = PruneCounts()
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
             # A text that was changed stays as it is, so that `receiver verify` still finds it.
@@ -115,10 +115,10 @@ class Pruner:
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
                 writes.append((event_sql.REMOVE_RESULT, {**key, "event": shorter}))
-                done = done.plus(PruneCounts(1, len(text.encode()) - len(shorter.encode())))
+                counts = counts.plus(PruneCounts(1, len(text.encode()) - len(shorter.encode())))
         if writes and not dry_run:
             await tx.together(*writes)
-        return done
+        return counts
 
     async def prune_tasks(self, before: datetime, *, dry_run: bool) -> PruneCounts:
         """Remove all rows of tasks that have not changed since this time. The account needs the privilege DELETE.
@@ -127,51 +127,57 @@ class Pruner:
         only the first pass is counted.
         """
         pruned = PruneCounts()
-        self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
-        self._has_state = await retry_transient(partial(state.why_unusable, self._state), _TRIES) is None
+        self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
+        self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
         while True:
-            found = PruneCounts()
-            async for event_ids in self._batches(before, (), every=True):
-                work = partial(self._remove, event_ids=event_ids, before=before, dry_run=dry_run)
-                found = found.plus(await self._run(work, dry_run=dry_run))
-            pruned = pruned.plus(found)
-            if dry_run or not found.events:
+            in_this_pass = PruneCounts()
+            async for event_ids in self._old_event_batches(before, (), whole_tasks=True):
+                work = partial(self._remove_tasks, event_ids=event_ids, before=before, dry_run=dry_run)
+                in_this_pass = in_this_pass.plus(await self._run_locked(work, dry_run=dry_run))
+            pruned = pruned.plus(in_this_pass)
+            if dry_run or not in_this_pass.events:
                 return pruned
 
-    async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> PruneCounts:
-        removal, newest, *_ = await lock_removable(tx, self._scope, event_ids, before, has_quarantine=self._quarantine)
+    async def _remove_tasks(
+        self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool
+    ) -> PruneCounts:
+        removal, newest, *_ = await lock_removable(
+            tx, self._scope, event_ids, before, has_quarantine=self._has_quarantine
+        )
         if not dry_run:
             if newest is not None and self._has_state:
                 # The time of the prune commits first, so a replay never takes the removed events for lost ones.
                 note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
-                await self._state.run(note, budget_s=_TIMES.statement_s)
-            await delete_rows(tx, self._scope, removal, has_quarantine=self._quarantine)
+                await self._state_lane.run(note, budget_s=_TIMES.statement_s)
+            await delete_rows(tx, self._scope, removal, has_quarantine=self._has_quarantine)
         return PruneCounts(len(removal.events), 0, len(removal.views))
 
-    async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
+    async def _old_event_batches(
+        self, before: datetime, without: Collection[str], *, whole_tasks: bool
+    ) -> AsyncIterator[list[str]]:
         """Yield the ids of old events, in batches for one transaction each.
 
-        With `every`, also of those without a result.
+        With `whole_tasks`, also of those without a result.
         """
-        async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=every):
-            sizes = {one: size for one, size in rows if size is not None and one not in without}
-            if every:  # the view goes too, and has the whole result even if the event has lost it
-                events = await describe_events(self._rows, list(sizes), has_quarantine=self._quarantine)
-                sizes |= {one.event_id: one.size for one in events}
-                for one in await self._awaited.needed_events(events):
-                    del sizes[one.event_id]
+        async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
+            sizes = {event_id: size for event_id, size in rows if size is not None and event_id not in without}
+            if whole_tasks:  # the view goes too, and has the whole result even if the event has lost it
+                events = await describe_events(self._rows, list(sizes), has_quarantine=self._has_quarantine)
+                sizes |= {event.event_id: event.size for event in events}
+                for event in await self._dependencies.needed_events(events):
+                    del sizes[event.event_id]
             for batch in split_into_batches(sizes.items()):
                 yield batch
             self._progress(len(rows))
 
-    async def _run(self, work: Callable[[Transaction], Awaitable[PruneCounts]], *, dry_run: bool) -> PruneCounts:
+    async def _run_locked(self, work: Callable[[Transaction], Awaitable[PruneCounts]], *, dry_run: bool) -> PruneCounts:
         async def locked(tx: Transaction) -> PruneCounts:
             if await tx.fetch(_LOCK) != [(1,)]:
                 raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")
             return await work(tx)
 
-        begun = time.monotonic()
-        begin = self._lane.read if dry_run else self._lane.run
-        done: PruneCounts = await retry_transient(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
-        await asyncio.sleep(min(time.monotonic() - begun, _MAX_PAUSE_S))
-        return done
+        started_at = time.monotonic()
+        transact = self._lane.read if dry_run else self._lane.run
+        counts: PruneCounts = await retry_transient(lambda: transact(locked, budget_s=_TIMES.statement_s), _TRIES)
+        await asyncio.sleep(min(time.monotonic() - started_at, _MAX_PAUSE_S))
+        return counts

@@ -64,8 +64,8 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
     history_of = {key: key for key in keys} | await histories.find_lineages(rows, list(filter(is_derived, keys)))
-    found = await histories.find_keys_with_receipts(rows, set(history_of.values()))
-    return {key: history for key, history in history_of.items() if history in found}
+    histories_with_receipts = await histories.find_keys_with_receipts(rows, set(history_of.values()))
+    return {key: history for key, history in history_of.items() if history in histories_with_receipts}
 
 
 class ReceiptCleanup(Cleanup):
@@ -91,29 +91,33 @@ class ReceiptCleanup(Cleanup):
         before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
-            over = await run_paced(self._over_among([ReceiptWriter._make(row) for row in page], thorough=False))
+            finished = await run_paced(
+                self._finished_writers([ReceiptWriter._make(row) for row in page], thorough=False)
+            )
             # No task writes these rows any more, so no transaction of the application can meet our locks.
-            while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in over]):
+            while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in finished]):
                 for batch in split_into_batches((columns, size) for *columns, size in rows):
                     await run_paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
 
-    async def _over_among(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
+    async def _finished_writers(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
         """Return the writers whose whole histories are over.
 
         A live history nearly always has an old or unsent row that is not over. The newer rows are many, so they are
         only searched, with `thorough`, if the last run that was found may have a successor.
         """
         runs_of = await self._runs_of(writers, thorough=thorough)
-        outcomes = await self._outcomes_of(run for own in runs_of.values() for run in own)
+        outcomes = await self._outcomes_of(run for writer_runs in runs_of.values() for run in writer_runs)
         in_orbit = await self._events_in_orbit([outcome.event_id for outcome in outcomes.values()])
-        over: list[ReceiptWriter] = []
+        finished: list[ReceiptWriter] = []
         in_doubt: list[ReceiptWriter] = []
-        for writer, own in runs_of.items():
-            if await self._are_over(own, outcomes, in_orbit):
-                last = outcomes.get(max(run.task_id for run in own))
-                may_go_on = writer.is_celery and not thorough and (last is None or last.may_continue)
-                (in_doubt if may_go_on else over).append(writer)
-        return over + (await self._over_among(in_doubt, thorough=True) if in_doubt else [])
+        for writer, writer_runs in runs_of.items():
+            if await self._are_all_finished(writer_runs, outcomes, in_orbit):
+                last_outcome = outcomes.get(max(run.task_id for run in writer_runs))
+                may_have_successor = (
+                    writer.is_celery and not thorough and (last_outcome is None or last_outcome.may_continue)
+                )
+                (in_doubt if may_have_successor else finished).append(writer)
+        return finished + (await self._finished_writers(in_doubt, thorough=True) if in_doubt else [])
 
     async def _runs_of(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> dict[ReceiptWriter, list[_Run]]:
         """A writer counts by itself too, because a schedule's task and an operator's retry have no outbox row."""
@@ -121,25 +125,25 @@ class ReceiptCleanup(Cleanup):
         successors = await self._successors_by_history(thorough=thorough) if has_celery else {}
         task_keys = {writer.task_key for writer in writers}
         history_of = {key: task_key for task_key in task_keys for key in (task_key, *successors.get(task_key, ()))}
-        sent: dict[str, list[_Run]] = defaultdict(list)
+        runs_in_outbox: dict[str, list[_Run]] = defaultdict(list)
         for keys in split_into_batches((key, 0) for key in history_of):
             for row in await self._outbox.find_by_keys(*keys):
                 if row.queue in {self._queue_id, NO_QUEUE}:
-                    sent[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
+                    runs_in_outbox[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
         return {
-            writer: [_Run(writer.task_key, writer.task_id, writer.written_at), *sent[writer.task_key]]
+            writer: [_Run(writer.task_key, writer.task_id, writer.written_at), *runs_in_outbox[writer.task_key]]
             for writer in writers
         }
 
     async def _successors_by_history(self, *, thorough: bool) -> dict[str, set[str]]:
         """One search serves the whole pass. A successor that is sent meanwhile follows a run that is not over."""
         if thorough not in self._successors:
-            found: dict[str, set[str]] = defaultdict(set)
+            successors: dict[str, set[str]] = defaultdict(set)
             async for keys in self._derived_keys(thorough=thorough):
                 for key, history in (await run_paced(keys_with_receipts(self._rows, keys))).items():
                     if key != history:
-                        found[history].add(key)
-            self._successors[thorough] = found
+                        successors[history].add(key)
+            self._successors[thorough] = successors
         return self._successors[thorough]
 
     async def _derived_keys(self, *, thorough: bool) -> AsyncIterator[list[str]]:
@@ -155,26 +159,28 @@ class ReceiptCleanup(Cleanup):
 
     async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
         """If several names of the receiver have stored a task's result, the latest counts."""
-        names, found = await self._outbox.receiver_names(), {}
+        names, outcomes = await self._outbox.receiver_names(), {}
         for task_ids in split_into_batches((task_id, 0) for task_id in {run.task_id for run in runs}):
             for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
-                found[task_id] = view_sql.Outcome(*columns)
-        return found
+                outcomes[task_id] = view_sql.Outcome(*columns)
+        return outcomes
 
     async def _events_in_orbit(self, event_ids: list[str]) -> set[str]:
         """Unlike a search by key, this takes one request for many tasks, and also finds those of other applications."""
-        found: set[str] = set()
+        in_orbit: set[str] = set()
         for subscription in (await self._client.list_subscriptions()).subscriptions:
-            found |= await events_in_orbit(self._client, subscription.subscription_id, event_ids)
-        return found
+            in_orbit |= await events_in_orbit(self._client, subscription.subscription_id, event_ids)
+        return in_orbit
 
-    async def _are_over(self, runs: Sequence[_Run], outcomes: dict[str, view_sql.Outcome], in_orbit: set[str]) -> bool:
+    async def _are_all_finished(
+        self, runs: Sequence[_Run], outcomes: dict[str, view_sql.Outcome], in_orbit: set[str]
+    ) -> bool:
         for run in runs:
-            if not await self._is_over(run, outcomes.get(run.task_id), in_orbit):
+            if not await self._is_finished(run, outcomes.get(run.task_id), in_orbit):
                 return False
         return True
 
-    async def _is_over(self, run: _Run, outcome: view_sql.Outcome | None, in_orbit: set[str]) -> bool:
+    async def _is_finished(self, run: _Run, outcome: view_sql.Outcome | None, in_orbit: set[str]) -> bool:
         if run.state != RowState.SUBMITTED:
             return run.state == RowState.DISCARDED and run.seen_at < self._cutoffs.failed
         if outcome is None:

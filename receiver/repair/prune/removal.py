@@ -58,13 +58,13 @@ class Removal(NamedTuple):
 def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
     """Divide things, each given with its size, into the lists for one transaction each."""
     batch: list[T] = []
-    size_bytes = 0
-    for one, length in sizes:
-        if batch and (len(batch) == BATCH_SIZE or size_bytes + length > BATCH_BYTES):
+    batch_bytes = 0
+    for item, item_bytes in sizes:
+        if batch and (len(batch) == BATCH_SIZE or batch_bytes + item_bytes > BATCH_BYTES):
             yield batch
-            batch, size_bytes = [], 0
-        batch.append(one)
-        size_bytes += length
+            batch, batch_bytes = [], 0
+        batch.append(item)
+        batch_bytes += item_bytes
     if batch:
         yield batch
 
@@ -73,26 +73,26 @@ def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -
     """Return the tasks in their order, but each after those that it repeats, directly or not."""
     ordered: dict[str, None] = {}
     for task_id in task_ids:
-        line = [task_id]
-        while (original := retry_of.get(line[-1])) and original not in ordered and original not in line:
-            line.append(original)
-        ordered |= dict.fromkeys(reversed(line))
+        ancestry = [task_id]
+        while (original := retry_of.get(ancestry[-1])) and original not in ordered and original not in ancestry:
+            ancestry.append(original)
+        ordered |= dict.fromkeys(reversed(ancestry))
     return list(ordered)
 
 
 def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_of: Mapping[str, str]) -> set[str]:
     """Add the retries of the tasks that stay, so that none outlasts its retry. `task_ids` are `sort_originals_first`."""
-    found = set(staying)
+    with_retries = set(staying)
     for task_id in task_ids:
-        if retry_of.get(task_id) in found:
-            found.add(task_id)
-    return found
+        if retry_of.get(task_id) in with_retries:
+            with_retries.add(task_id)
+    return with_retries
 
 
 def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
     """Return which of these old events and their views can be deleted now. `views` has the views by task id."""
     removal = Removal([], [], {})
-    last: list[OldEvent] = []
+    last_events: list[OldEvent] = []
     for event in events:
         view = views.get(event.task_id)
         if view is None:
@@ -101,12 +101,12 @@ def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Re
             if not event.applied:
                 removal.events.append(event.event_id)
         elif view.old and view.last_event_id == event.event_id:
-            last.append(event)
+            last_events.append(event)
         elif view.old:
             removal.events.append(event.event_id)
             if event.applied:
                 removal.counts[event.task_id] = removal.counts.get(event.task_id, view.applied_events) - 1
-    for event in last:
+    for event in last_events:
         if removal.counts.get(event.task_id, views[event.task_id].applied_events) == 1:
             removal.counts.pop(event.task_id, None)
             removal.events.append(event.event_id)

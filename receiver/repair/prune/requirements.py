@@ -44,32 +44,32 @@ async def find_unmet_requirements(client: OrbitClient, lane: Lane) -> list[Unmet
 
 async def check_requirements(client: OrbitClient, lane: Lane) -> None:
     """Raise SettingsError if anything is missing, and otherwise the errors of `find_unmet_requirements`. Safe to cancel."""
-    if found := await find_unmet_requirements(client, lane):
-        problems = ". ".join(f"{one.what}; {one.todo}" for one in found)
+    if unmet := await find_unmet_requirements(client, lane):
+        problems = ". ".join(f"{requirement.what}; {requirement.todo}" for requirement in unmet)
         raise SettingsError(RETENTION_VARIABLE, f"cannot be applied: {problems}. To keep all tasks, set it to off")
 
 
 async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
     if (granted := await none_if_unsupported(client.get_permissions())) is None:
         return [_OLD_NODE]
-    if lacking := [with_option(one) for one in _PERMISSIONS if one not in granted.permissions]:
+    if lacking := [with_option(permission) for permission in _PERMISSIONS if permission not in granted.permissions]:
         todo = "make a new one with `orbit-admin credentials create`, and add these options"
         return [UnmetRequirement(f"the credential lacks {', '.join(lacking)}", todo)]
     return [_OLD_NODE] if await none_if_unsupported(client.get_removal(client.credentials.queue_id)) is None else []
 
 
 async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
-    found = []
+    unmet = []
     fetch = RowReader(lane, {}, state.CALL_TIMEOUT_S).fetch
     errors = {table: await _try_delete(lane, table) for table in _TABLES}
     if missing := [table for table, errno in errors.items() if errno == NO_SUCH_TABLE]:
-        found.append(UnmetRequirement(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
+        unmet.append(UnmetRequirement(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
     if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
-        found.append(UnmetRequirement(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
+        unmet.append(UnmetRequirement(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
     if obstacle := await state.why_unusable(lane):
-        found.append(UnmetRequirement(obstacle, "run `receiver migrate`, and let the account use the table"))
+        unmet.append(UnmetRequirement(obstacle, "run `receiver migrate`, and let the account use the table"))
     indexes = dict(await fetch(event_sql.INDEXES))
-    return found + [
+    return unmet + [
         UnmetRequirement(f"receiver_inbox lacks the index {name}", f"as an administrator, run: {create}")
         for name, create in _INDEXES.items()
         if name not in indexes

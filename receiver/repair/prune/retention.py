@@ -92,9 +92,9 @@ class RetentionJob:
         self._names = (settings.consumer_name, *earlier_names)
         self._queue_id = settings.credentials.queue_id
         self._rows = RowReader(lanes, settings.scope, state.CALL_TIMEOUT_S)
-        self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        self._thorough_at = 0.0
-        self._keeps_all = True
+        self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        self._next_thorough_pass_at = 0.0
+        self._kept_all_failures = True
 
     async def run(self, retention: Retention | None) -> Never:
         """Make passes until this is cancelled."""
@@ -151,7 +151,7 @@ class RetentionJob:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
         # Orbit's time is read first, so the checks below cover every task that had ended by then.
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
-        if await self._check.find_missing():
+        if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
         now = await self._rows.now()
         cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
@@ -163,22 +163,22 @@ class RetentionJob:
         in_orbit = await self._remove_in_orbit(request)
         may_delete_receipts = await self._remove_receipts(cutoffs)
         sweep = Sweep(self._client, self._lanes, self._commit, self._settings, cutoffs)
-        thorough = time.monotonic() >= self._thorough_at
+        thorough = time.monotonic() >= self._next_thorough_pass_at
         joins = JoinCleanup(self._client, self._lanes, self._commit)
         leftovers = LeftoverCleanup(self._client, self._lanes, self._commit)
         await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
         await leftovers.start_aging_bodies()
         for name in self._names:
-            await sweep.inbox(name, thorough=thorough)
-            await sweep.quarantine(name)
-        await sweep.given_up_in_outbox()
+            await sweep.remove_from_inbox(name, thorough=thorough)
+            await sweep.remove_from_quarantine(name)
+        await sweep.remove_discarded_from_outbox()
         if thorough:
-            await sweep.unanswered_in_outbox()
+            await sweep.remove_unanswered_from_outbox()
             await joins.remove_broken_chords(cutoffs.failed)
             await joins.remove_rows_without_chords(cutoffs.failed)
-            self._thorough_at = time.monotonic() + THOROUGH_EVERY_S
-        if in_orbit or sweep.views:
-            _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.views)
+            self._next_thorough_pass_at = time.monotonic() + THOROUGH_EVERY_S
+        if in_orbit or sweep.removed_views:
+            _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.removed_views)
         await leftovers.remove_control_messages()
         await leftovers.remove_bodies(cutoffs.finished)
         await leftovers.remove_revocations(cutoffs.failed)
@@ -204,11 +204,11 @@ class RetentionJob:
         """Orbit also keeps the failures that hold other tasks, so that a person can retry them, if there is room."""
         in_doubt = await self._keys_in_doubt(cutoffs)
         room = KEEP_MAX - len(in_doubt)
-        holding = await Dependencies(self._lanes, self._queue_id).find_blocking_failures(room + 1)
-        if len(holding) > room and self._keeps_all:
+        blocking = await Dependencies(self._lanes, self._queue_id).find_blocking_failures(room + 1)
+        if len(blocking) > room and self._kept_all_failures:
             _log.warning("not all failed tasks are kept for the tasks that wait for them", kept=room)
-        self._keeps_all = len(holding) <= room
-        return (*in_doubt, *holding[:room])
+        self._kept_all_failures = len(blocking) <= room
+        return (*in_doubt, *blocking[:room])
 
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.
@@ -235,8 +235,8 @@ class RetentionJob:
         """Run a transaction that fails while a backup is being loaded."""
 
         async def fenced(tx: Transaction) -> T:
-            done = await work(tx)
+            result = await work(tx)
             await self._check_fence(tx)
-            return done
+            return result
 
         return await self._lanes.run_again(fenced, budget_s=state.CALL_TIMEOUT_S)

@@ -54,7 +54,7 @@ T = TypeVar("T")
 
 
 async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
-    return [one for (one,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH_SIZE)]
+    return [event_id for (event_id,) in await rows.fetch(event_sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH_SIZE)]
 
 
 class Sweep(Cleanup):
@@ -66,14 +66,14 @@ class Sweep(Cleanup):
         super().__init__(client, lanes, commit)
         self._lanes = lanes
         self._scope = settings.scope
-        self._in_orbit = partial(events_in_orbit, client, settings.subscription_id)
+        self._events_in_orbit = partial(events_in_orbit, client, settings.subscription_id)
         self._cutoffs = cutoffs
-        self._awaited = Dependencies(lanes, self._queue_id)
-        self._gone = PermanentLosses(client, lanes, settings.scope, settings.subscription_id)
-        self._losses_noted = False
-        self.views = 0
+        self._dependencies = Dependencies(lanes, self._queue_id)
+        self._permanent_losses = PermanentLosses(client, lanes, settings.scope, settings.subscription_id)
+        self._losses_recorded = False
+        self.removed_views = 0
 
-    async def inbox(self, name: str, *, thorough: bool) -> None:
+    async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
         """Remove the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
         Before the cutoff of failed tasks, little stays, so each pass reads all of that. After it, all failed tasks
@@ -81,7 +81,7 @@ class Sweep(Cleanup):
         task wait for as long as it does.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
-        await self._events_between(scope, LONG_AGO, cutoffs.failed)
+        await self._remove_between(scope, LONG_AGO, cutoffs.failed)
         if cutoffs.failed == cutoffs.finished:
             return
         stored = await self._lanes.read(
@@ -90,83 +90,97 @@ class Sweep(Cleanup):
         position = parse_time(stored, _POSITION_NAME).replace(tzinfo=None) if stored else LONG_AGO
         since, recent = max(position, cutoffs.failed), cutoffs.finished - LOOK_BACK
         if since < recent and not thorough:
-            await self._events_between(scope, recent, cutoffs.finished)
+            await self._remove_between(scope, recent, cutoffs.finished)
             return
-        held = await self._events_between(scope, since, cutoffs.finished)
-        reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
+        first_waiting_at = await self._remove_between(scope, since, cutoffs.finished)
+        reached = format_time(min(first_waiting_at or cutoffs.finished, cutoffs.finished - OVERLAP))
         await self._commit(partial(state.write, scope=scope, name=_POSITION_NAME, value=reached))
 
-    async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
+    async def _remove_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
         """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
         rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
-        held: datetime | None = None
+        first_waiting_at: datetime | None = None
         fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE_SIZE)
-        async for found in keyset_pages(fetch, at=since, after=""):
-            page = [OldEvent(*row) for row in found]
-            waiting = await run_paced(self._remove_among(rows, page))
-            if waiting and held is None:
-                held = waiting[0].accepted_at
+        async for event_rows in keyset_pages(fetch, at=since, after=""):
+            page = [OldEvent(*row) for row in event_rows]
+            waiting = await run_paced(self._remove_due_tasks(rows, page))
+            if waiting and first_waiting_at is None:
+                first_waiting_at = waiting[0].accepted_at
             # Orbit keeps everything, as for a paused subscription, so asking for the later events would be in vain.
             if len(waiting) == PAGE_SIZE and page[-1].accepted_at > await self._removed_until():
                 break
-        return held
+        return first_waiting_at
 
-    async def _remove_among(self, rows: RowReader, page: Sequence[OldEvent]) -> list[OldEvent]:
+    async def _remove_due_tasks(self, rows: RowReader, page: Sequence[OldEvent]) -> list[OldEvent]:
         """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
-        task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
-        found = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_ids.values())))
-        views = [view_sql.ViewState._make(row) for row in found]
-        staying = {view.task_id for view in views if not self._cutoffs.is_due(view.state, view.updated_at)}
-        due = [one for one in page if task_ids[one.event_id] not in staying]
-        kept = await self._in_orbit([one.event_id for one in due])
-        gone = [one.event_id for one in due if one.event_id not in kept]
+        task_of_event = {event.event_id: event.task_id.decode(errors="replace") for event in page}
+        view_rows = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_of_event.values())))
+        views = [view_sql.ViewState._make(row) for row in view_rows]
+        not_due = {view.task_id for view in views if not self._cutoffs.is_due(view.state, view.updated_at)}
+        due = [event for event in page if task_of_event[event.event_id] not in not_due]
+        in_orbit = await self._events_in_orbit([event.event_id for event in due])
+        removable_ids = [event.event_id for event in due if event.event_id not in in_orbit]
         # A task that needed a review has an earlier event, which an earlier pass had to leave.
-        several = {view.task_id for view in views if view.applied_events > 1}
-        for task_id in several.intersection(task_ids[one] for one in gone):
-            gone += await _event_ids_of_task(rows, task_id)
-        left = await self._remove_histories(rows, await self._with_originals(rows, gone))
-        waiting = [one for one in due if one.event_id in kept or task_ids[one.event_id] in left]
+        with_several_events = {view.task_id for view in views if view.applied_events > 1}
+        for task_id in with_several_events.intersection(task_of_event[event_id] for event_id in removable_ids):
+            removable_ids += await _event_ids_of_task(rows, task_id)
+        remaining_tasks = await self._remove_task_batches(rows, await self._with_originals(rows, removable_ids))
+        waiting = [
+            event for event in due if event.event_id in in_orbit or task_of_event[event.event_id] in remaining_tasks
+        ]
         # Orbit keeps an open review however much else it removes, and each pass reads such old events anyway.
-        reviews = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
-        return [one for one in waiting if task_ids[one.event_id] not in reviews]
+        in_review = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
+        return [event for event in waiting if task_of_event[event.event_id] not in in_review]
 
     async def _with_originals(self, rows: RowReader, event_ids: list[str]) -> dict[str, list[tasks.EventInfo]]:
         """Return these events by task, and those of the tasks that they repeat, if Orbit has removed them too.
 
         So a failure or a review goes with its retry, although it would not be due by itself.
         """
-        found: dict[str, list[tasks.EventInfo]] = defaultdict(list)
+        events_by_task: dict[str, list[tasks.EventInfo]] = defaultdict(list)
         while events := await tasks.describe_events(rows, event_ids, has_quarantine=True):
             for event in events:
-                found[event.task_id].append(event)
+                events_by_task[event.task_id].append(event)
             event_ids = []
-            for original in {one.retry_of for one in events if one.retry_of}.difference(found):
-                own = await _event_ids_of_task(rows, original)
-                if not await self._in_orbit(own):
-                    event_ids += own
-        return dict(found)
+            for original in {event.retry_of for event in events if event.retry_of}.difference(events_by_task):
+                original_event_ids = await _event_ids_of_task(rows, original)
+                if not await self._events_in_orbit(original_event_ids):
+                    event_ids += original_event_ids
+        return dict(events_by_task)
 
-    async def _remove_histories(self, rows: RowReader, events: Mapping[str, Sequence[tasks.EventInfo]]) -> set[str]:
+    async def _remove_task_batches(
+        self, rows: RowReader, events_by_task: Mapping[str, Sequence[tasks.EventInfo]]
+    ) -> set[str]:
         """Remove these tasks, given with their events, each before its retries. Return those that are left."""
-        retry_of = {task_id: one.retry_of for task_id, own in events.items() for one in own if one.retry_of}
-        keys = {task_id: one.key for task_id, own in events.items() for one in own if one.key}
-        left = {
-            one.task_id for one in await self._awaited.needed_events([one for own in events.values() for one in own])
+        retry_of = {
+            task_id: event.retry_of
+            for task_id, task_events in events_by_task.items()
+            for event in task_events
+            if event.retry_of
+        }
+        keys = {
+            task_id: event.key for task_id, task_events in events_by_task.items() for event in task_events if event.key
+        }
+        remaining = {
+            event.task_id
+            for event in await self._dependencies.needed_events(
+                [event for task_events in events_by_task.values() for event in task_events]
+            )
         }
         request_sizes = await outbox.read_request_sizes(rows, keys.values())
         sizes = (
-            (task_id, sum(one.size for one in events[task_id]) + request_sizes[keys.get(task_id, "")])
-            for task_id in sort_originals_first(events, retry_of)
-            if task_id in events and task_id not in left
+            (task_id, sum(event.size for event in events_by_task[task_id]) + request_sizes[keys.get(task_id, "")])
+            for task_id in sort_originals_first(events_by_task, retry_of)
+            if task_id in events_by_task and task_id not in remaining
         )
         for task_ids in split_into_batches(sizes):
-            event_ids = sorted(one.event_id for task_id in task_ids for one in events[task_id])
-            removed, staying = await self._change(
+            event_ids = sorted(event.event_id for task_id in task_ids for event in events_by_task[task_id])
+            removed, staying = await self._commit_removal(
                 partial(self._remove_tasks, rows.scope, task_ids, event_ids, retry_of)
             )
-            self.views += removed
-            left |= staying
-        return left
+            self.removed_views += removed
+            remaining |= staying
+        return remaining
 
     async def _remove_tasks(
         self,
@@ -179,31 +193,31 @@ class Sweep(Cleanup):
         """Return the number of removed views, and the tasks that stay."""
         locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
         # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
-        sent = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
-        related = [*task_ids, *(retry_of[one] for one in task_ids if one in retry_of)]
+        outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
+        related = [*task_ids, *(retry_of[task_id] for task_id in task_ids if task_id in retry_of)]
         with_view = {row[0] for row in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
-        staying = with_their_retries(with_view.difference(locked.removal.views) | sent.busy, task_ids, retry_of)
+        staying = with_their_retries(with_view.difference(locked.removal.views) | outbox_rows.busy, task_ids, retry_of)
         removal = locked.without(staying)
         await tasks.delete_rows(tx, scope, removal, has_quarantine=True)
-        await outbox.delete(tx, [one for one in sent.locked if one.task_id not in staying])
+        await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in staying])
         return len(removal.views), staying
 
-    async def quarantine(self, name: str) -> None:
+    async def remove_from_quarantine(self, name: str) -> None:
         """Remove discarded events with their outbox rows. They count as failed, whatever state they have in Orbit."""
         scope = {**self._scope, "consumer_name": name}
         async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH_SIZE):
-            kept = await self._in_orbit([one.event_id for one in page if one.event_id])
+            in_orbit = await self._events_in_orbit([entry.event_id for entry in page if entry.event_id])
             staying = await keys_with_receipts(self._rows, [entry.key for entry in page if entry.key])
-            gone = [one for one in page if one.event_id not in kept and one.key not in staying]
+            removable = [entry for entry in page if entry.event_id not in in_orbit and entry.key not in staying]
             rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
-            sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
-            request_sizes = await outbox.read_request_sizes(rows, [one.key for one in gone if one.key])
+            sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[entry.delivery_id for entry in removable]))
+            request_sizes = await outbox.read_request_sizes(rows, [entry.key for entry in removable if entry.key])
             for entries in split_into_batches(
-                (one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone
+                (entry, sizes.get(entry.delivery_id, 0) + request_sizes[entry.key or ""]) for entry in removable
             ):
-                await run_paced(self._change(partial(self._remove_discarded, scope, entries)))
+                await run_paced(self._commit_removal(partial(self._remove_discarded, scope, entries)))
             for entry in page:
-                if entry.event_id in kept and entry.state is EntryState.DISCARDED:
+                if entry.event_id in in_orbit and entry.state is EntryState.DISCARDED:
                     await self._discard_in_orbit(entry.delivery_id)
 
     async def _discard_in_orbit(self, delivery_id: str) -> None:
@@ -217,47 +231,50 @@ class Sweep(Cleanup):
     async def _remove_discarded(
         self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
     ) -> None:
-        keys, task_ids = [one.key for one in entries if one.key], [one.task_id for one in entries if one.task_id]
-        sent = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
-        if ids := [one.delivery_id for one in entries if one.task_id not in sent.busy]:
+        keys, task_ids = (
+            [entry.key for entry in entries if entry.key],
+            [entry.task_id for entry in entries if entry.task_id],
+        )
+        outbox_rows = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
+        if ids := [entry.delivery_id for entry in entries if entry.task_id not in outbox_rows.busy]:
             await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})
-        await outbox.delete(tx, [one for one in sent.locked if one.task_id not in sent.busy])
+        await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in outbox_rows.busy])
 
-    async def given_up_in_outbox(self) -> None:
+    async def remove_discarded_from_outbox(self) -> None:
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(RowState.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
-            for entries in await split_outbox_entries(self._rows, await self._awaited.removable_entries(page)):
+            for entries in await split_outbox_entries(self._rows, await self._dependencies.removable_entries(page)):
                 await run_paced(self._commit(partial(remove_entries, entries)))
 
-    async def unanswered_in_outbox(self) -> None:
+    async def remove_unanswered_from_outbox(self) -> None:
         """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit.
 
         Such a row also goes if a task waits for it. That task would wait in silence, whereas a missing key is reported.
         """
         async for page in self._outbox.pages_without_result(before=self._cutoffs.failed):
-            removed = await find_removed_tasks(self._client, page, self._gone.removed_until)
+            removed = await find_removed_tasks(self._client, page, self._permanent_losses.removed_until)
             staying = await keys_with_receipts(self._rows, [row.key for row in removed])
             for entries in await split_outbox_entries(self._rows, [row for row in removed if row.key not in staying]):
-                await run_paced(self._change(partial(remove_entries, entries)))
+                await run_paced(self._commit_removal(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
-        until = await self._gone.removed_until()
+        until = await self._permanent_losses.removed_until()
         return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 
-    async def _change(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def _commit_removal(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run `remove` in a transaction that also notes how far retention has come, so that no check reports a loss."""
-        if not self._losses_noted:  # afterwards, lost events could not be told from removed ones
-            await self._gone.record()
-            self._losses_noted = True
+        if not self._losses_recorded:  # afterwards, lost events could not be told from removed ones
+            await self._permanent_losses.record()
+            self._losses_recorded = True
         # Only now, after Orbit was asked for the events, because other workers have it remove more meanwhile.
         status = await self._client.get_removal(self._queue_id)
 
         async def work(tx: Transaction) -> T:
-            done = await remove(tx)
+            result = await remove(tx)
             if status.removed_until is not UNSET:
                 await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
                 await state.advance_pruned_until(tx, self._scope, settled_until(status))
-            return done
+            return result
 
         return await self._commit(work)

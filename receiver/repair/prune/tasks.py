@@ -58,25 +58,25 @@ class LockedRemoval(NamedTuple):
     def without(self, task_ids: Collection[str]) -> Removal:
         """Return the rows that can go if these tasks stay."""
         return Removal(
-            events=[one for one in self.removal.events if self.task_of_event[one] not in task_ids],
-            views=[one for one in self.removal.views if one not in task_ids],
-            counts={one: count for one, count in self.removal.counts.items() if one not in task_ids},
+            events=[event_id for event_id in self.removal.events if self.task_of_event[event_id] not in task_ids],
+            views=[task_id for task_id in self.removal.views if task_id not in task_ids],
+            counts={task_id: count for task_id, count in self.removal.counts.items() if task_id not in task_ids},
         )
 
 
 async def describe_events(rows: RowReader, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
     """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
-    found = [
+    events = [
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
     ]
-    others = await rows.fetch(view_sql.SIZES, task_ids=[one.task_id for one in found])
+    related_sizes = await rows.fetch(view_sql.SIZES, task_ids=[event.task_id for event in events])
     if has_quarantine:
-        others += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
-    more: Counter[str] = Counter()
-    for event_id, size in others:
-        more[event_id] += size or 0
-    return [one._replace(size=one.size + more[one.event_id]) for one in found]
+        related_sizes += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
+    related_bytes: Counter[str] = Counter()
+    for event_id, size in related_sizes:
+        related_bytes[event_id] += size or 0
+    return [event._replace(size=event.size + related_bytes[event.event_id]) for event in events]
 
 
 async def lock_removable(
@@ -88,24 +88,28 @@ async def lock_removable(
     also stays until the next pass if somebody else has locked its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
-    contested = {one for row in refused for one in row[2:]}
+    contested = {refused_id for row in refused for refused_id in row[2:]}
     events = []
-    times: dict[str, datetime] = {}
-    keys: dict[str, tuple[str | None, ...]] = {}
+    occurred_at_of: dict[str, datetime] = {}
+    keys_of_task: dict[str, tuple[str | None, ...]] = {}
     for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**scope, "event_ids": event_ids}):
         try:
-            about = _event_decoder.decode(text)
-            times[event_id], _ = parse_any_time(about.occurred_at, "occurred_at")
+            fields = _event_decoder.decode(text)
+            occurred_at_of[event_id], _ = parse_any_time(fields.occurred_at, "occurred_at")
         except (msgspec.MsgspecError, InvalidValue):
             continue  # no receiver has written this
-        if contested.isdisjoint({event_id, about.task_id}):
-            events.append(OldEvent(event_id, about.task_id, bool(applied)))
-            keys[about.task_id] = about.key, (about.labels or {}).get(successors.RESUBMITTED_KEY_LABEL)
-    rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys)}) if keys else []
+        if contested.isdisjoint({event_id, fields.task_id}):
+            events.append(OldEvent(event_id, fields.task_id, bool(applied)))
+            keys_of_task[fields.task_id] = fields.key, (fields.labels or {}).get(successors.RESUBMITTED_KEY_LABEL)
+    rows = (
+        await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
+        if keys_of_task
+        else []
+    )
     removal = plan_removal(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
-    newest = max((times[one] for one in removal.events), default=None)
-    keys_of_views = [key for task_id in removal.views for key in keys[task_id] if key]
-    return LockedRemoval(removal, newest, keys_of_views, {one.event_id: one.task_id for one in events})
+    newest = max((occurred_at_of[event_id] for event_id in removal.events), default=None)
+    keys_of_views = [key for task_id in removal.views for key in keys_of_task[task_id] if key]
+    return LockedRemoval(removal, newest, keys_of_views, {event.event_id: event.task_id for event in events})
 
 
 async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
@@ -121,4 +125,4 @@ async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Remova
         if has_quarantine:
             await tx.execute(quarantine.REMOVE_FOR_EVENTS, {**scope, "ids": removal.events})
     if removal.views:
-        await tx.together(*((view_sql.REMOVE, {**scope, "task_id": one}) for one in removal.views))
+        await tx.together(*((view_sql.REMOVE, {**scope, "task_id": task_id}) for task_id in removal.views))

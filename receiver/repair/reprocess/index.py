@@ -39,7 +39,7 @@ class SubjectIndex:
     def add(self, event: Event, *, due: datetime | None) -> None:
         """Add an event. `due` is when it was stored, or None if that was after the run began."""
         # A handler gets the events of one transaction in the order of their tasks.
-        place = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
+        sort_key = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
             "INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?)",
             (
@@ -49,7 +49,7 @@ class SubjectIndex:
                 _sortable_version(event),
                 event.retry_of,
                 len(event.text),
-                place,
+                sort_key,
             ),
         )
 
@@ -66,40 +66,40 @@ class SubjectIndex:
 
     def unknown(self, event_ids: Iterable[str]) -> list[str]:
         """Return the ids that are not in the index."""
-        known = "SELECT 1 FROM events WHERE event_id = ?"
-        return [one for one in event_ids if not self._db.execute(known, (one,)).fetchone()]
+        query = "SELECT 1 FROM events WHERE event_id = ?"
+        return [event_id for event_id in event_ids if not self._db.execute(query, (event_id,)).fetchone()]
 
     def count(self, after: str) -> int:
         """Return the number of due events in the turns after `after`."""
-        later = "SELECT COUNT(due) FROM turns JOIN events USING (subject) WHERE turn > ?"
-        return int(self._db.execute(later, (after,)).fetchone()[0])
+        query = "SELECT COUNT(due) FROM turns JOIN events USING (subject) WHERE turn > ?"
+        return int(self._db.execute(query, (after,)).fetchone()[0])
 
-    def batch(self, after: str, subjects: int, size: int) -> dict[str, dict[str, bool]]:
+    def batch(self, after: str, max_subjects: int, characters_left: int) -> dict[str, dict[str, bool]]:
         """Return the turns after `after`, each with the ids of its events and whether they are due.
 
         The batch ends after `subjects` turns, or when the texts of its events reach `size`.
         """
-        following = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
+        query = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
         batch = {}
-        for turn, subject in self._db.execute(following, (after, subjects)).fetchall():
+        for turn, subject in self._db.execute(query, (after, max_subjects)).fetchall():
             rows = self._db.execute("SELECT event_id, size, due FROM events WHERE subject = ?", (subject,)).fetchall()
             batch[turn] = {event_id: due is not None for event_id, _, due in rows}
-            size -= sum(length for _, length, _ in rows)
-            if size <= 0:
+            characters_left -= sum(length for _, length, _ in rows)
+            if characters_left <= 0:
                 break
         return batch
 
-    def continued_elsewhere(self, event: Event) -> bool:
+    def has_newer_result_elsewhere(self, event: Event) -> bool:
         """Whether a newer result of the event's task, or of a manual retry of it, is filed under another subject.
 
         This happens if only one of the two events has a key, because older nodes send none.
         """
-        found = self._db.execute(
+        cursor = self._db.execute(
             "SELECT 1 FROM events WHERE subject <> :subject"
             " AND (task_id = :task AND version > :version OR retry_of = :task)",
             {"subject": _subject_of(event), "task": event.task_id, "version": _sortable_version(event)},
         )
-        return found.fetchone() is not None
+        return cursor.fetchone() is not None
 
 
 def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:

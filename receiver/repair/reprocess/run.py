@@ -105,39 +105,41 @@ class ReprocessRun:
         self._scope = scope
         self._name = f"reprocess:{name}"
         self._handler = handler
-        self._subjects = 16
-        self._home = scope
+        self._subjects_per_batch = 16
+        self._position_scope = scope
         """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
-        self._begun = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
-        self._further = timedelta()
+        self._started_at = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
+        self._extra_margin = timedelta()
 
     async def begin(self) -> Position:
         """Create the run unless it exists."""
-        earlier = (await self._again(partial(read_names, self._lane, self._scope, None))).others
+        earlier = (await self._with_retries(partial(read_names, self._lane, self._scope, None))).others
         self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
 
         async def work(tx: Transaction) -> Position:
-            homes = [scope for scope in self._scopes if await state.read(tx, scope, self._name) is not None]
-            self._home = homes[-1] if homes else self._scope
+            scopes_with_run = [scope for scope in self._scopes if await state.read(tx, scope, self._name) is not None]
+            self._position_scope = scopes_with_run[-1] if scopes_with_run else self._scope
             if is_oceanbase(await read_version(tx)):
-                self._further = _OCEANBASE_MARGIN
+                self._extra_margin = _OCEANBASE_MARGIN
             ((now,),) = await tx.fetch(NOW)
-            self._begun, self._since = now, now - _MAX_INSERT_TIME
+            self._started_at, self._since = now, now - _MAX_INSERT_TIME
             value = msgspec.json.encode(Position(now, by_time=True)).decode()
-            await state.setdefault(tx, self._home, self._name, value)
-            return await self._lock(tx)
+            await state.setdefault(tx, self._position_scope, self._name, value)
+            return await self._lock_position(tx)
 
-        return await self._again(partial(self._lane.run, work, budget_s=BUDGET_S))
+        return await self._with_retries(partial(self._lane.run, work, budget_s=BUDGET_S))
 
     async def read_inbox(self, position: Position, progress: Callable[[int], object]) -> None:
         """Fill the index, with the events of the receiver's earlier names first."""
         if not position.by_time:
-            self._scopes = [self._home]
+            self._scopes = [self._position_scope]
         for scope in self._scopes:
             async for rows in RowReader(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
-                for one in (_parse_row(*row) for row in rows):
-                    self._index.add(one.event, due=one.accepted_at if one.accepted_at <= position.begun else None)
+                for stored in (_parse_row(*row) for row in rows):
+                    self._index.add(
+                        stored.event, due=stored.accepted_at if stored.accepted_at <= position.begun else None
+                    )
                 progress(len(rows))
         self._index.arrange(by_time=position.by_time)
 
@@ -148,75 +150,79 @@ class ReprocessRun:
             calls = HandlerCalls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
             return await calls.transact(self._lane, partial(self._advance, calls))
 
-        return await self._again(attempt)
+        return await self._with_retries(attempt)
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction) -> Position:
-        position = await self._lock(tx)
+        position = await self._lock_position(tx)
         if position.finished:
             return position
         # The transaction has locked none of the user's rows yet, so it can wait for receivers without a deadlock. Later
         # queries then need not go back as far.
         ((now,),) = await tx.fetch(NOW)
-        await self._new_events(tx, event_sql.IDS_SINCE_LOCKING)
-        self._since = max(self._begun, now - _MAX_INSERT_TIME)
-        batch = self._index.batch(position.after, self._subjects, _BATCH_CHARACTERS)
-        rows = await self._read(tx, [one for event_ids in batch.values() for one in event_ids])
+        await self._index_new_events(tx, event_sql.IDS_SINCE_LOCKING)
+        self._since = max(self._started_at, now - _MAX_INSERT_TIME)
+        batch = self._index.batch(position.after, self._subjects_per_batch, _BATCH_CHARACTERS)
+        rows = await self._read_rows(tx, [event_id for event_ids in batch.values() for event_id in event_ids])
         called: list[Event] = []
-        taken = 0
+        subjects_done = 0
         for turn, event_ids in batch.items():
-            history = [rows[one] for one in event_ids if one in rows]
+            history = [rows[event_id] for event_id in event_ids if event_id in rows]
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
-            gone = len(event_ids) - len(history)
+            deleted = len(event_ids) - len(history)
             events = (
-                [] if gone else [one for one in _events_to_process(history) if not self._index.continued_elsewhere(one)]
+                []
+                if deleted
+                else [
+                    event for event in _events_to_process(history) if not self._index.has_newer_result_elsewhere(event)
+                ]
             )
             for event in events:
                 await calls.handle(tx, [event])  # also a batch function, because the order matters
             called += events
-            pruned = gone + sum(one.pruned for one in history)
+            pruned = deleted + sum(row.pruned for row in history)
             position.processed += len(events)
             position.twice += sum(not event_ids[event.event_id] for event in events)
             position.pruned += pruned
             position.stale += len(event_ids) - len(events) - pruned
             position.after = turn
-            taken += 1
+            subjects_done += 1
             if calls.took_s > _MAX_CALLS_S:
                 break
-        if called and any_supersedes(await self._new_events(tx, event_sql.IDS_SINCE), called):
+        if called and any_supersedes(await self._index_new_events(tx, event_sql.IDS_SINCE), called):
             raise _Superseded
         position.finished = not batch
-        await state.write(tx, self._home, self._name, msgspec.json.encode(position).decode())
-        self._subjects = min(2 * taken + 1, _MAX_SUBJECTS)
+        await state.write(tx, self._position_scope, self._name, msgspec.json.encode(position).decode())
+        self._subjects_per_batch = min(2 * subjects_done + 1, _MAX_SUBJECTS)
         return position
 
-    async def _new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
+    async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
         """Find the stored events that the index does not have yet, add them to it, and return them."""
-        rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._further})
+        rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE_SIZE):
-            for one in (await self._read(tx, event_ids[start : start + _PAGE_SIZE])).values():
-                self._index.add(one.event, due=None)
-                events.append(replace(one.event, text="", result=None))  # so that large results do not add up
+            for row in (await self._read_rows(tx, event_ids[start : start + _PAGE_SIZE])).values():
+                self._index.add(row.event, due=None)
+                events.append(replace(row.event, text="", result=None))  # so that large results do not add up
         return events
 
-    async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _InboxRow]:
+    async def _read_rows(self, tx: Transaction, event_ids: list[str]) -> dict[str, _InboxRow]:
         """Return the rows of events. If an event is stored under several receiver names, prefer an applied row."""
-        found: dict[str, _InboxRow] = {}
+        rows: dict[str, _InboxRow] = {}
         for scope in self._scopes:
-            if rest := [one for one in event_ids if one not in found or not found[one].applied]:
-                found |= {
+            if rest := [event_id for event_id in event_ids if event_id not in rows or not rows[event_id].applied]:
+                rows |= {
                     row[0]: _parse_row(*row) for row in await tx.fetch(event_sql.READ, {**scope, "event_ids": rest})
                 }
-        return found
+        return rows
 
-    async def _lock(self, tx: Transaction) -> Position:
-        text = await state.read(tx, self._home, self._name, lock=True)
+    async def _lock_position(self, tx: Transaction) -> Position:
+        text = await state.read(tx, self._position_scope, self._name, lock=True)
         try:
             return msgspec.json.decode(text or "", type=Position)
         except msgspec.MsgspecError:
             raise RepairRefused(f"the row {self._name} of receiver_state was removed or changed") from None
 
-    async def _again(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat `call` after a conflict or a short outage. Halve the number of subjects, to make conflicts rarer."""
         failures = 0
         while True:
@@ -229,7 +235,7 @@ class ReprocessRun:
                 if failures == _TRIES or (isinstance(error, NotCommitted) and not error.kind.is_transient):
                     raise
                 await asyncio.sleep(backoff(failures, first_s=0.05, ceiling_s=5))
-            self._subjects = max(self._subjects // 2, 1)
+            self._subjects_per_batch = max(self._subjects_per_batch // 2, 1)
 
 
 def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
@@ -240,14 +246,14 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
     """
     # Within a task the version decides, even if Orbit's clock went back.
     latest: dict[str, datetime] = {}
-    timed = []
-    for one in sorted((one for one in history if one.applied), key=lambda one: one.event.task_version):
-        event = one.event
+    timed_rows = []
+    for row in sorted((row for row in history if row.applied), key=lambda row: row.event.task_version):
+        event = row.event
         latest[event.task_id] = max(event.occurred_at, latest.get(event.task_id, event.occurred_at))
-        timed.append((latest[event.task_id], one))
+        timed_rows.append((latest[event.task_id], row))
     events: list[Event] = []
-    for _, one in sorted(timed, key=lambda pair: (pair[0], bool(pair[1].event.retry_of))):
-        events = [] if one.pruned else [*events, one.event]
+    for _, row in sorted(timed_rows, key=lambda pair: (pair[0], bool(pair[1].event.retry_of))):
+        events = [] if row.pruned else [*events, row.event]
     return events
 
 

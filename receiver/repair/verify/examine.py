@@ -47,9 +47,9 @@ class CountBalance:
 
     def add(self, key: str, times: int) -> None:
         """Add `times` to the count of the key. A negative number subtracts."""
-        number = hash(key)
-        place = number % BUCKETS
-        self._sums[place] = (self._sums[place] + times * (number | 1)) & _MASK_64_BITS
+        key_hash = hash(key)
+        bucket = key_hash % BUCKETS
+        self._sums[bucket] = (self._sums[bucket] + times * (key_hash | 1)) & _MASK_64_BITS
 
     def fits(self, key: str) -> bool:
         """Return whether the counts of this key, and of all others in its bucket, are 0."""
@@ -68,80 +68,90 @@ async def find_faults(
     Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
     events. Raises NotCommitted.
     """
-    events, last = CountBalance(), CountBalance()
+    event_counts, last_events = CountBalance(), CountBalance()
     async for page in reader.view_pages(scope):
         for view in page:
-            events.add(view.task_id, -view.applied_events)
-            last.add(view.task_id + view.last_event_id, -1)
-    async for stored in reader.event_pages(scope):
-        views = await reader.views_of(scope, {one.content.task_id for one in stored if one.content})
+            event_counts.add(view.task_id, -view.applied_events)
+            last_events.add(view.task_id + view.last_event_id, -1)
+    async for rows in reader.event_pages(scope):
+        views = await reader.views_of(scope, {row.content.task_id for row in rows if row.content})
         yield await _without_pruned(
-            reader, scope, [fault for one in stored if (fault := check_row(one, views)) is not None]
+            reader, scope, [fault for row in rows if (fault := check_row(row, views)) is not None]
         )
-        for task_id in _task_ids_of_applied(stored):
-            events.add(task_id, 1)
-        for one in stored:
-            view_of = None if one.content is None else views.get(one.content.task_id)
-            if view_of is not None and view_of.last_event_id == one.event_id:
-                last.add(view_of.task_id + one.event_id, 1)
-    if not (events.all_fit() and last.all_fit()):
-        async for faults in _recheck_suspect_views(reader, scope, events, last, counted):
+        for task_id in _task_ids_of_applied(rows):
+            event_counts.add(task_id, 1)
+        for row in rows:
+            task_view = None if row.content is None else views.get(row.content.task_id)
+            if task_view is not None and task_view.last_event_id == row.event_id:
+                last_events.add(task_view.task_id + row.event_id, 1)
+    if not (event_counts.all_fit() and last_events.all_fit()):
+        async for faults in _recheck_suspect_views(reader, scope, event_counts, last_events, counted):
             yield faults
 
 
 async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None) -> bool:
     """Whether the two tables fit each other. Raises NotCommitted. Safe to cancel."""
-    async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as found:
-        async for faults in found:
+    async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as fault_lists:
+        async for faults in fault_lists:
             if any(fault.problem is not Problem.TWO_ENDS for fault in faults):
                 return False
     return True
 
 
 async def _recheck_suspect_views(
-    reader: TableReader, scope: Scope, events: CountBalance, last: CountBalance, counted: int
+    reader: TableReader, scope: Scope, event_counts: CountBalance, last_events: CountBalance, counted: int
 ) -> AsyncIterator[list[Fault]]:
     """Check the views that the two balances cast doubt on: is the last event stored, and is the count right?"""
     pages = reader.view_pages(scope, again=True)
     while True:
-        several: dict[str, View] = {}
-        while len(several) < counted and (page := await anext(pages, None)):
-            doubtful = [
+        to_recount: dict[str, View] = {}
+        while len(to_recount) < counted and (page := await anext(pages, None)):
+            suspects = [
                 view.task_id
                 for view in page
-                if not last.fits(view.task_id + view.last_event_id)
-                or (view.applied_events != 1 and not events.fits(view.task_id))
+                if not last_events.fits(view.task_id + view.last_event_id)
+                or (view.applied_events != 1 and not event_counts.fits(view.task_id))
             ]
-            found = await reader.views_with_event(scope, doubtful)
-            yield [_missing_event_fault(view, of_task=of_task) for view, of_task in found if not of_task]
-            several |= {view.task_id: view for view, of_task in found if of_task and view.applied_events != 1}
-        if not several:
+            views = await reader.views_with_event(scope, suspects)
+            yield [
+                _missing_event_fault(view, is_same_task=is_same_task)
+                for view, is_same_task in views
+                if not is_same_task
+            ]
+            to_recount |= {
+                view.task_id: view for view, is_same_task in views if is_same_task and view.applied_events != 1
+            }
+        if not to_recount:
             return
-        counts = dict.fromkeys(several, 0)
-        async for stored in reader.event_pages(scope, again=True):
-            for task_id in _task_ids_of_applied(stored):
+        counts = dict.fromkeys(to_recount, 0)
+        async for rows in reader.event_pages(scope, again=True):
+            for task_id in _task_ids_of_applied(rows):
                 if task_id in counts:
                     counts[task_id] += 1
-        wrong = (task_id for task_id, view in several.items() if counts[task_id] != view.applied_events)
+        wrong = (task_id for task_id, view in to_recount.items() if counts[task_id] != view.applied_events)
         while task_ids := list(islice(wrong, PAGE_SIZE)):
-            now = await reader.views_of(scope, task_ids)
-            yield [_wrong_count_fault(several[one], counts[one]) for one in task_ids if now.get(one) == several[one]]
+            current_views = await reader.views_of(scope, task_ids)
+            yield [
+                _wrong_count_fault(to_recount[task_id], counts[task_id])
+                for task_id in task_ids
+                if current_views.get(task_id) == to_recount[task_id]
+            ]
 
 
 async def _without_pruned(reader: TableReader, scope: Scope, faults: list[Fault]) -> list[Fault]:
     """Drop each VIEW_MISSING fault whose event is gone too, because a prune has removed both meanwhile."""
     missing = {fault.event_id for fault in faults if fault.problem is Problem.VIEW_MISSING and fault.event_id}
-    gone = missing - await reader.stored_event_ids(scope, missing)
-    return [fault for fault in faults if fault.event_id not in gone]
+    pruned = missing - await reader.stored_event_ids(scope, missing)
+    return [fault for fault in faults if fault.event_id not in pruned]
 
 
-def _task_ids_of_applied(stored: list[InboxRow]) -> Iterator[str]:
-    return (one.content.task_id for one in stored if one.applied and one.content is not None)
+def _task_ids_of_applied(rows: list[InboxRow]) -> Iterator[str]:
+    return (row.content.task_id for row in rows if row.applied and row.content is not None)
 
 
-def _missing_event_fault(view: View, *, of_task: bool | None) -> Fault:
+def _missing_event_fault(view: View, *, is_same_task: bool | None) -> Fault:
     detail = "the inbox does not have the last event of the view"
-    if of_task is not None:
+    if is_same_task is not None:
         detail = "the last event of the view belongs to another task"
     return Fault(Problem.EVENT_MISSING, detail, task_id=view.task_id, event_id=view.last_event_id)
 

@@ -43,30 +43,33 @@ async def compare_inbox(
     Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
     an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.
     """
-    kept = await none_if_unsupported(client.list_replay(subscription_id))
-    if kept is None:
+    replay_page = await none_if_unsupported(client.list_replay(subscription_id))
+    if replay_page is None:
         yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
-    if gone := await check.permanent_losses.find():
-        detail = f"at least {len(gone)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
-        yield [Fault(Problem.NOT_COMPARED, f"{detail}; see: receiver status", event_id=gone[0])]
+    if lost := await check.permanent_losses.find():
+        detail = f"at least {len(lost)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
+        yield [Fault(Problem.NOT_COMPARED, f"{detail}; see: receiver status", event_id=lost[0])]
     async for deliveries in delivery_pages(client, subscription_id):
-        over = [one for one in deliveries if one.state in _DETAILS]
-        recorded = await reader.stored_event_ids(scope, [one.event_id for one in over])
-        unwanted = await check.find_exempt([one.event_id for one in over if one.event_id not in recorded])
+        settled = [delivery for delivery in deliveries if delivery.state in _DETAILS]
+        stored = await reader.stored_event_ids(scope, [delivery.event_id for delivery in settled])
+        exempt = await check.find_exempt([delivery.event_id for delivery in settled if delivery.event_id not in stored])
         faults = {
-            one.event_id: Fault(
-                Problem.NOT_STORED, _DETAILS[one.state], event_id=one.event_id, delivery_id=one.delivery_id
+            delivery.event_id: Fault(
+                Problem.NOT_STORED,
+                _DETAILS[delivery.state],
+                event_id=delivery.event_id,
+                delivery_id=delivery.delivery_id,
             )
-            for one in over
-            if one.event_id not in recorded and one.event_id not in unwanted
+            for delivery in settled
+            if delivery.event_id not in stored and delivery.event_id not in exempt
         }
-        async for event in fetch_events(client, subscription_id, [] if kept is None else list(faults)):
+        async for event in fetch_events(client, subscription_id, [] if replay_page is None else list(faults)):
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
         yield list(faults.values())
-    if kept is not None:
-        async for found in _compare_views(client, subscription_id, reader, scope):
-            yield found
+    if replay_page is not None:
+        async for view_faults in _compare_views(client, subscription_id, reader, scope):
+            yield view_faults
 
 
 async def compare_outbox(
@@ -75,7 +78,7 @@ async def compare_outbox(
     """Yield a fault for each lost task, page by page. Raises OrbitError and NotCommitted. Safe to cancel."""
     try:
         async for page in find_lost_tasks(client, outbox, removed_until):
-            yield [Fault(Problem.TASK_LOST, _TASK_LOST_DETAIL, one.task_id, key=one.key) for one in page]
+            yield [Fault(Problem.TASK_LOST, _TASK_LOST_DETAIL, entry.task_id, key=entry.key) for entry in page]
     except CannotReadTasks as error:
         yield [Fault(Problem.NOT_COMPARED, str(error))]
 
@@ -84,7 +87,9 @@ async def _compare_views(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
 ) -> AsyncIterator[list[Fault]]:
     # An earlier subscription may have filled the same tables.
-    others = {one.subscription_id for one in (await client.list_subscriptions()).subscriptions} - {subscription_id}
+    others = {subscription.subscription_id for subscription in (await client.list_subscriptions()).subscriptions} - {
+        subscription_id
+    }
     async for views in reader.view_pages(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
         faults = []
@@ -94,15 +99,15 @@ async def _compare_views(
                     detail = "the view differs from Orbit's copy of its event"
                     faults.append(Fault(Problem.VIEW_DIFFERS, detail, view.task_id, event.event_id, key=event.key))
         if unknown:
-            about = await reader.keys_and_times(scope, unknown)
+            keys_and_times = await reader.keys_and_times(scope, unknown)
             # Asked afterwards, because retention goes on meanwhile. Without their Z, these times sort as text.
             removed_until = (await client.list_replay(subscription_id, task_id=views[0].task_id)).removed_until or ""
-            unread = {view.task_id for event_id, view in unknown.items() if event_id not in about}
-            pruned = unread - (await reader.views_of(scope, unread)).keys()  # since the page was read
+            without_event = {view.task_id for event_id, view in unknown.items() if event_id not in keys_and_times}
+            pruned = without_event - (await reader.views_of(scope, without_event)).keys()  # since the page was read
             for event_id, view in unknown.items():
                 if view.task_id in pruned:
                     continue
-                key, occurred_at = about.get(event_id, (None, None))
+                key, occurred_at = keys_and_times.get(event_id, (None, None))
                 if occurred_at is None or occurred_at.rstrip("Z") > removed_until.rstrip("Z"):
                     detail = "Orbit does not have the event of this view; its database may have gone back"
                     faults.append(Fault(Problem.VIEW_AHEAD, detail, view.task_id, event_id, key=key))
@@ -111,5 +116,5 @@ async def _compare_views(
 
 def _view_matches(view: View, event: Event) -> bool:
     digest = None if event.result is None else hashlib.sha256(event.result.encode()).hexdigest()
-    ours = (view.task_id, view.task_version, view.state, view.result_sha256)
-    return ours == (event.task_id, event.task_version, event.state, digest)
+    view_values = (view.task_id, view.task_version, view.state, view.result_sha256)
+    return view_values == (event.task_id, event.task_version, event.state, digest)

@@ -82,10 +82,10 @@ class TableReader:
         else:
             pages = inbox.pages(event_sql.SMALL_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES)
         async for rows in pages:
-            yield self._wanted([parse_inbox_row(scope, *row) for row in rows if row[1] is not None])
+            yield self._filter_by_task([parse_inbox_row(scope, *row) for row in rows if row[1] is not None])
             for event_id in (row[0] for row in rows if row[1] is None):
                 for row in await inbox.fetch(event_sql.READ, event_ids=[event_id]):
-                    yield self._wanted([parse_inbox_row(scope, *row[:-1])])
+                    yield self._filter_by_task([parse_inbox_row(scope, *row[:-1])])
             if not again:
                 self.events_read += len(rows)
                 self.progress(len(rows))
@@ -124,10 +124,10 @@ class TableReader:
         rows = await self._rows(scope).fetch(event_sql.KEYS_AND_TIMES, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 
-    def _wanted(self, chunk: list[InboxRow]) -> list[InboxRow]:
+    def _filter_by_task(self, rows: list[InboxRow]) -> list[InboxRow]:
         if self._task_id is None:
-            return chunk
-        return [one for one in chunk if one.content is not None and one.content.task_id == self._task_id]
+            return rows
+        return [row for row in rows if row.content is not None and row.content.task_id == self._task_id]
 
     def _rows(self, scope: Scope | None = None) -> RowReader:
         return RowReader(self._lane, scope._asdict() if scope else {}, _TIMES.statement_s, _TRIES)

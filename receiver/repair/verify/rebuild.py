@@ -46,47 +46,51 @@ async def rebuild_views(
     `include_refused`, there are none. A view that needs two changes counts twice. Raises NotCommitted and
     CommitUnconfirmed. Safe to repeat and to cancel.
     """
-    changes = left = 0
-    left_out: set[str] = set()
-    for number in range(MAX_PASSES):
-        left = again = 0
-        left_out = set()
+    changes = unrepaired = 0
+    skipped_tasks: set[str] = set()
+    for pass_number in range(MAX_PASSES):
+        unrepaired = attempted = 0
+        skipped_tasks = set()
         async for faults in find_faults(reader, scope):
-            able = [fault for fault in faults if is_repairable(fault)]
-            refused = await reader.open_refusals(scope) if able and not include_refused else []
-            chosen = [fault for fault in able if not is_contested(fault, refused)]
-            left += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(able)  # needs no repair
-            left_out |= {fault.task_id for fault in able if fault.task_id is not None and is_contested(fault, refused)}
+            repairable = [fault for fault in faults if is_repairable(fault)]
+            refused = await reader.open_refusals(scope) if repairable and not include_refused else []
+            chosen = [fault for fault in repairable if not is_contested(fault, refused)]
+            unrepaired += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(
+                repairable
+            )  # needs no repair
+            skipped_tasks |= {
+                fault.task_id for fault in repairable if fault.task_id is not None and is_contested(fault, refused)
+            }
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
                 continue
-            left += len(chosen)
-            again += len(chosen)
-            changes += await _repair_page(lane, scope, chosen, first=number == 0)
-        if not again:
+            unrepaired += len(chosen)
+            attempted += len(chosen)
+            changes += await _repair_page(lane, scope, chosen, is_first_pass=pass_number == 0)
+        if not attempted:
             break
-    return changes, left, left_out
+    return changes, unrepaired, skipped_tasks
 
 
-async def _repair_page(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: bool) -> int:
+async def _repair_page(lane: Lane, scope: Scope, faults: Sequence[Fault], *, is_first_pass: bool) -> int:
     """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
 
     The first pass only uses events that are marked as applied, so that lost views come back as they were. An event that
     is marked as stale can only be newer than its view if the view was wrong when the event arrived.
     """
-    wrong: dict[str, InboxRow] = {}
+    events_to_write: dict[str, InboxRow] = {}
     miscounted: dict[str, Fault] = {}
     for fault in faults:
         assert fault.task_id is not None
         if fault.problem is Problem.COUNT_WRONG:
             miscounted[fault.task_id] = fault
-        elif fault.stored is not None and (fault.stored.applied or not first):
-            known = wrong.get(fault.task_id)
-            if known is None or _task_version(fault.stored) > _task_version(known):
-                wrong[fault.task_id] = fault.stored
+        elif fault.stored is not None and (fault.stored.applied or not is_first_pass):
+            newest = events_to_write.get(fault.task_id)
+            if newest is None or _task_version(fault.stored) > _task_version(newest):
+                events_to_write[fault.task_id] = fault.stored
     changes = 0
-    if wrong:
-        changes += await _run_transaction(lane, partial(_write_views, scope=scope, wrong=wrong))
+    if events_to_write:
+        changes += await _run_transaction(lane, partial(_write_views, scope=scope, events_to_write=events_to_write))
     if miscounted:
         changes += await _run_transaction(lane, partial(_correct_counts, scope=scope, miscounted=miscounted))
     return changes
@@ -112,16 +116,16 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
         return 0
 
 
-async def _write_views(transaction: Transaction, scope: Scope, wrong: dict[str, InboxRow]) -> int:
+async def _write_views(transaction: Transaction, scope: Scope, events_to_write: dict[str, InboxRow]) -> int:
     key = scope._asdict()
-    event_ids = [stored.event_id for stored in wrong.values()]
+    event_ids = [stored.event_id for stored in events_to_write.values()]
     if len(await transaction.fetch(event_sql.LOCK_SHARED, {**key, "event_ids": event_ids})) < len(event_ids):
         raise _RowChanged  # `receiver prune` has removed one together with its view
-    if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
+    if unmarked := sorted(stored.event_id for stored in events_to_write.values() if not stored.applied):
         await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
-    views = await _lock_views(transaction, scope, sorted(wrong))
+    views = await _lock_views(transaction, scope, sorted(events_to_write))
     writes: list[BoundStatement] = []
-    for task_id, stored in wrong.items():
+    for task_id, stored in events_to_write.items():
         fault = check_row(stored, views)
         if fault is None or not is_repairable(fault) or stored.content is None:
             raise _RowChanged

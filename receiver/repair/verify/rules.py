@@ -113,7 +113,7 @@ class EventContent(Struct, frozen=True):
             return hashlib.sha256(self.result).hexdigest()
         return None if self.result_sha256 is UNSET else self.result_sha256
 
-    def different(self, view: View) -> list[str]:
+    def differing_columns(self, view: View) -> list[str]:
         """Return the columns of a view that differ from this event."""
         equal = {
             "task_version": self.version == view.task_version,
@@ -198,10 +198,10 @@ def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
     as a conflict when Orbit sends it again. A rebuild would overwrite the right view with the changed event.
     """
     return any(
-        (fault.task_id is not None and fault.task_id == one.task_id)
-        or (fault.event_id is not None and fault.event_id in {one.event_id, one.recorded_event_id})
-        for one in refused
-        if one.reason != Outcome.HANDLER_FAILED
+        (fault.task_id is not None and fault.task_id == refusal.task_id)
+        or (fault.event_id is not None and fault.event_id in {refusal.event_id, refusal.recorded_event_id})
+        for refusal in refused
+        if refusal.reason != Outcome.HANDLER_FAILED
     )
 
 
@@ -220,10 +220,10 @@ def check_row(stored: InboxRow, views: Mapping[str, View]) -> Fault | None:
             detail = f"the row has this id, but its text has the id {stored.id_in_text}"
         return Fault(Problem.EVENT_FOREIGN, detail, event_id=stored.event_id)
     view = views.get(content.task_id)
-    found = _compare_with_view(stored, content, view)
-    if found is None:
+    difference = _compare_with_view(stored, content, view)
+    if difference is None:
         return None
-    return Fault(*found, task_id=content.task_id, event_id=stored.event_id, stored=stored, view=view, counted=2)
+    return Fault(*difference, task_id=content.task_id, event_id=stored.event_id, stored=stored, view=view, counted=2)
 
 
 def _compare_with_view(stored: InboxRow, content: EventContent, view: View | None) -> tuple[Problem, str] | None:
@@ -231,7 +231,7 @@ def _compare_with_view(stored: InboxRow, content: EventContent, view: View | Non
         # Every view has at least one event that was applied. `receiver prune` can leave one that was not.
         return (Problem.VIEW_MISSING, "the task has no view") if stored.applied else None
     if view.last_event_id == stored.event_id:
-        return _check_last_event(stored, content.different(view))
+        return _check_last_event(stored, content.differing_columns(view))
     if content.version > view.task_version:
         return Problem.VIEW_OLD, f"the view has version {view.task_version}, and this event {content.version}"
     if content.version == view.task_version:
@@ -247,9 +247,9 @@ def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, st
     return None
 
 
-def _check_last_event(stored: InboxRow, different: list[str]) -> tuple[Problem, str] | None:
-    if different:
-        return Problem.VIEW_WRONG, f"the view differs from its last event: {', '.join(different)}"
+def _check_last_event(stored: InboxRow, differing_columns: list[str]) -> tuple[Problem, str] | None:
+    if differing_columns:
+        return Problem.VIEW_WRONG, f"the view differs from its last event: {', '.join(differing_columns)}"
     return (
         None if stored.applied else (Problem.APPLIED_WRONG, "the event is marked as not applied, but the view has it")
     )
