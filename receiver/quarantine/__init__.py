@@ -1,11 +1,14 @@
-"""Keep the events that a receiver refused, so that a person can look at them, repair the cause and try them again.
+"""The quarantine, which is the receiver's dead-letter table.
 
-refusal                     no I/O: what is kept about a refused event
-rows                        add, list, read, discard, and request a retry
-keeper                      writes refused events in the background of `receiver consume`
-retry                       applies a kept event again, as if it had just arrived
-resubmission                stores a kept event with an ordinary task in the place of its exactly_once body
-notice                      no I/O: the task that tells Celery of a discard
+It keeps the events that the receiver has refused, so that an operator can inspect them, fix the cause and retry them.
 
-Nothing here decides about an acknowledgement. A refused event stays refused, whether it could be kept or not.
+refusal         what is kept about a refused event (no I/O)
+rows            adds, lists, reads and discards entries, and records requests for a retry
+keeper          writes refused events in the background of a running receiver
+retry           applies a quarantined event again, as if it had just arrived
+resubmission    replaces the waiting body of an `exactly_once` task with an ordinary task
+notice          builds the task that reports a discard to Celery (no I/O)
+
+Nothing here decides whether a delivery is acknowledged. A refused event stays refused, whether or not it could be
+written to the quarantine.
 """

@@ -1,4 +1,4 @@
-"""Write refused events to the quarantine in the background.
+"""Write refused events to the quarantine (the dead-letter table) in a background task.
 
 Refusing an event must not depend on this write. So the code that handles a delivery only queues the event and goes on.
 A failed write is logged, and is tried again when the event is delivered again.
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 MAX_QUEUED_EVENTS: Final = 1000
 MAX_QUEUED_CHARACTERS: Final = 16 * 1024 * 1024
-"""The most characters that all queued events may have together. `MAX_QUEUED_EVENTS` limits their number.
+"""The most characters that all queued events may have together.
 
-The limits are generous, because a subscription's whole window of events can fail at once.
+Both limits are generous, because all events that Orbit has in flight to a subscription can fail at once.
 """
 
 SHUTDOWN_WAIT_S: Final = 0.5
@@ -40,13 +40,13 @@ Thousands of events can fail together.
 """
 
 KeepRefusedEvent: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
-"""The type of `Keeper.keep`."""
+"""The type of `QuarantineWriter.keep`."""
 
 _log: Final = get_logger(__name__)
 
 
 class QuarantineWriter:
-    """Writes refused events to the quarantine, one at a time. `failed` counts the events that could not be written."""
+    """Writes refused events to the quarantine, one at a time. `failed` counts those that could not be written."""
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
@@ -57,7 +57,7 @@ class QuarantineWriter:
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
-        """Queue an event, or the text of an invalid one, for writing if `outcome` is in KEPT. This never waits."""
+        """Queue an event, or the text of an invalid one, unless its outcome is not quarantined. This never waits."""
         if outcome not in QUARANTINED_OUTCOMES:
             return
         refused = RefusedEvent.from_error(delivery_id, event, outcome, error)
@@ -69,7 +69,7 @@ class QuarantineWriter:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Write queued events while the context is open. At its exit, wait at most `SHUTDOWN_WAIT_S` for the remaining ones."""
+        """Write queued events while the context is open. At its exit, wait briefly for the remaining ones."""
         task = asyncio.create_task(self._write_queued(), name="receiver-quarantine")
         try:
             yield
@@ -108,6 +108,7 @@ class QuarantineWriter:
                 self._queue.task_done()
 
     def _count_failure(self, refused: RefusedEvent, reason: str) -> None:
+        """Count an event that was not written, and log each reason at most once in `PAUSE_S`."""
         self.failed += 1
         if (now := time.monotonic()) >= self._next_warning_at.get(reason, 0.0):
             self._next_warning_at[reason] = now + PAUSE_S

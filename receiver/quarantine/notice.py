@@ -1,4 +1,9 @@
-"""The task that tells Celery that the body of a discarded result will never run. No I/O."""
+"""Build the task that reports the failure of a discarded `exactly_once` task to Celery. No I/O.
+
+The body of an `exactly_once` task runs in the transaction that stores its result event. If that event is discarded, the
+body never runs, and Celery would never learn the task's outcome. So the discard also writes a *notice* into the outbox:
+an internal task that reports the failure.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,10 @@ _log: Final = get_logger(__name__)
 
 
 def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None) -> dict[str, Any] | None:
-    """Return the row for the outbox, or None if the event is no body of Celery. Without `end`, a person has decided."""
+    """Return the notice as a row for the outbox, or None if the event is not for the body of a Celery task.
+
+    `outcome` describes the failure of a body that has given up. Without it, the failure is an operator's discard.
+    """
     if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
@@ -36,5 +44,5 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
 
 def notice_insert_statement(row: dict[str, Any]) -> Statement:
-    """Return the INSERT of such a row, in the form that a lane executes."""
+    """Return the INSERT for a row from `failure_notice_row`. The row itself has the statement's parameters."""
     return pyformat_sql(insert_for(row))

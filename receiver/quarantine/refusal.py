@@ -1,4 +1,4 @@
-"""What is kept about an event that the receiver refused. No I/O."""
+"""Describe an event that the receiver has refused, for its row in the quarantine (the dead-letter table). No I/O."""
 
 from __future__ import annotations
 
@@ -22,11 +22,14 @@ if TYPE_CHECKING:
 QUARANTINED_OUTCOMES: Final = frozenset(
     {Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED}
 )
-"""The outcomes after which an event is kept."""
+"""The outcomes of an attempt to store an event that put it into the quarantine."""
 
 DETAIL_LENGTH: Final = 500
 GIVEN_UP_SUFFIX: Final = "the task has given up"
-"""The end of the detail of a body that has failed for good by its own rules. Stored rows have it."""
+"""How `detail` ends if the body of an `exactly_once` task has failed and will not be retried.
+
+Stored rows have this text, so it must not change.
+"""
 
 _IDENTIFIER_PARSERS: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
 
@@ -39,7 +42,8 @@ class RefusedEvent:
     digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
     digest from the database.
 
-    `message` is that of the exception of a Celery task's body. It can have the user's data, so it is never logged.
+    `detail` explains the refusal. `message` is the text of the exception that the body of a Celery task has raised. It
+    can contain the user's data, so it is never logged.
     """
 
     delivery_id: str
@@ -91,7 +95,7 @@ def split_detail(stored: str) -> tuple[str, str | None]:
 
 
 def delivery_cause(reason: Outcome, detail: str) -> str:
-    """Return the cause of a refusal as Orbit has it for a delivery; see `receiver.inbox.cause`."""
+    """Return the cause of a refusal in the form that Orbit records for a delivery; see `receiver.inbox.cause`."""
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
     signature = detail.removeprefix(f"{reason}: ")  # a row that was copied from Orbit has the whole cause
@@ -99,11 +103,16 @@ def delivery_cause(reason: Outcome, detail: str) -> str:
 
 
 class _CeleryMessage(msgspec.Struct):
+    """The one member of a stored Celery message that shows whether it is encrypted."""
+
     encrypted: object = None
 
 
 def _exception_message(event: Event, error: Exception) -> str | None:
-    """Only for Celery, because Orbit also keeps the messages of its ordinary tasks, and those of no others."""
+    """Return the text of the exception that the body of a Celery task has raised, or None.
+
+    Other tasks get none, because Orbit also keeps exception messages only for Celery's tasks.
+    """
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
     if handed_back_versions(event) not in CELERY_BODIES:
@@ -122,7 +131,7 @@ def explain_refusal(error: Exception) -> str:
 
 
 def differing_members(first_text: str, second_text: str) -> list[str]:
-    """Return the names of the members in which two events differ."""
+    """Return the names of the top-level JSON members in which the texts of two events differ."""
     first, second = _decode_members(first_text), _decode_members(second_text)
     return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
 

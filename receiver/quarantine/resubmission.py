@@ -1,7 +1,12 @@
-"""Turn a result that waits for an `exactly_once` body into an ordinary task.
+"""Resubmit the quarantined result of a former `exactly_once` task as an ordinary task.
 
-The result is stored as any other, with a handler that submits the task. So the inbox decides between this and a process
-that still has the body: only one of them commits.
+The worker of an `exactly_once` task only returns the payload as its result. The task's function, its *body*, runs
+later, in the transaction that stores this result. If a deploy removes the option meanwhile, no body is left to run, and
+the result ends up in the quarantine (the dead-letter table). `receiver quarantine` uses this module to run such work as
+an ordinary task instead.
+
+The result is stored like any other, but with a handler that submits the new task. The inbox accepts each event only
+once, so if another process still has the body, only one of the two commits.
 """
 
 from __future__ import annotations
@@ -55,7 +60,11 @@ def make_handler(app: App) -> OnResult:
 
 
 async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payload: bytes) -> None:
-    """The result is stored as a success. But what waits for its key must wait for the new task; see `successors`."""
+    """Submit the new task, and make whatever waits for the old task's key wait for the new task.
+
+    Otherwise, those tasks would start at once, because the old result is stored as a success. See
+    `receiver.records.outbox.successors`.
+    """
     labels = dict(event.labels)
     if event.key:
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
@@ -66,17 +75,20 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
         await tx.execute(
             build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
         )
-    # As it was stored, because decoding can change a value, and a label says what null means.
+    # The payload and the labels pass unchanged: decoding can change a value, and a label says what null means.
     await tx.execute(task.statement(Raw(payload), labels=labels))
 
 
 def is_refusal(failure: HandlerFailed) -> bool:
-    """Whether that handler has refused a result."""
+    """Whether the failure only means that the handler from `make_handler` has refused the result."""
     return failure.reason == _REFUSAL
 
 
 async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
-    """Return the open deliveries that are ready, oldest first. Raises NotCommitted. Safe to cancel."""
+    """Return the deliveries in the quarantine whose events can be resubmitted, oldest first.
+
+    Raises NotCommitted. Safe to cancel.
+    """
     ready = []
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
@@ -88,7 +100,10 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
 
 
 def is_ready(app: App, event: Event) -> bool:
-    """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
+    """Whether the event can be resubmitted: it is for the body of a task that is no longer `exactly_once`.
+
+    If the task still had the option, its worker would only return the payload again.
+    """
     if exactly_once.handed_back_versions(event) in exactly_once.CELERY_BODIES and app.celery is not None:
         from receiver.celery.messages import conversion
 
@@ -100,6 +115,7 @@ def is_ready(app: App, event: Event) -> bool:
 
 
 def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
+    """Return the app's task with the event's handler name and versions, or None."""
     versions = exactly_once.handed_back_versions(event) or ""
     key_id = key_id_in(versions)
     for task in app.tasks:

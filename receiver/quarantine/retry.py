@@ -1,4 +1,4 @@
-"""Apply an event of the quarantine again, exactly as one that has just arrived."""
+"""Retry an event from the quarantine (the dead-letter table), exactly as if it had just arrived."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ RETRY_TIMEOUT_S: Final = 30.0
 
 
 async def retry_event(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Like `retry_in_queue`, with a queue of its own."""
+    """Like `retry_in_queue`, for a caller that has no running `InboxQueue`."""
     async with InboxQueue(store) as queue:
         return await retry_in_queue(queue, quarantine, delivery_id)
 
 
 async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Apply an event, also a discarded one. Return None if the quarantine does not have it.
+    """Store a quarantined event through `queue`, even a discarded one. Return None if it has no entry.
 
-    Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors
-    of the quarantine, and SettingsError if it needs a handler that `queue` lacks.
-    Safe to cancel and to repeat: an event that is already stored is a duplicate.
+    Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors of
+    the quarantine, and SettingsError if it needs a handler that `queue` lacks. Safe to cancel and to repeat: an event
+    that is already stored is a duplicate.
     """
     entry_and_text = await quarantine.read(delivery_id)
     if entry_and_text is None:

@@ -1,4 +1,9 @@
-"""Keep, list and discard refused events. `receiver.records.quarantine` has their states and the SQL."""
+"""Read and change the quarantine, which is the dead-letter table for events that the receiver has refused.
+
+Each entry belongs to one delivery. It is *open* while it waits for an operator, *stored* once its event is in the
+inbox, or *discarded*. An operator can also request a retry, which a worker then carries out.
+`receiver.records.quarantine` has the details and the SQL.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +38,11 @@ if TYPE_CHECKING:
 CALL_S: Final = 5.0
 
 _BODY_MARK: Final = f'"{exactly_once.MARKER_KEY}":'
+"""A text that occurs in the result event of each `exactly_once` task, whose body runs when that event is stored."""
 
 
 class QuarantineFull(Exception):
-    """Every row has an event that waits for a person."""
+    """The table has reached its limit, and all its entries are open, so no row can be reused."""
 
     def __str__(self) -> str:
         return f"the quarantine already has {MAX_EVENTS} events that wait for a person"
@@ -46,7 +52,8 @@ class QuarantineEntry(NamedTuple):
     """A quarantine row without the event's text. The fields are in the order in which they are printed.
 
     The `recorded_` fields describe the stored event with which the refused one conflicts. `times_seen` is 0 while a
-    retry is requested. `message` is that of a `RefusedEvent`: only a page that shows the task's arguments may show it.
+    retry is requested. `message` is the text of the task's exception. It can contain the user's data, so only a page
+    that shows the task's arguments may show it.
     """
 
     delivery_id: str
@@ -67,17 +74,17 @@ class QuarantineEntry(NamedTuple):
 
     @property
     def is_retry_requested(self) -> bool:
-        """Whether a worker will try the event again because a person has asked for it. It may be discarded."""
+        """Whether an operator has asked the workers to retry the event. This is also possible after a discard."""
         return self.times_seen == 0 and self.state is not QuarantineState.STORED
 
     @property
     def has_given_up(self) -> bool:
-        """Whether the event is for a body that has failed for good by its own rules."""
+        """Whether the event is for the body of an `exactly_once` task that has failed and will not be retried."""
         return self.detail.endswith(GIVEN_UP_SUFFIX)
 
     @property
     def cause(self) -> str:
-        """The cause of the last refusal, in the form that Orbit has for a delivery."""
+        """The cause of the last refusal, in the form that Orbit records for a delivery."""
         return delivery_cause(self.reason, self.detail)
 
 
@@ -127,7 +134,7 @@ class Quarantine:
         return [_entry_from_row(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MAX_EVENTS)]
 
     async def list_open(self, most: int) -> list[QuarantineEntry]:
-        """Return the entries that wait for a person, the last seen first."""
+        """Return the entries that wait for an operator, the last seen first."""
         return [_entry_from_row(row) for row in await self._fetch(quarantine.WAITING, most=most)]
 
     async def search(self, any_id: str | None, key: str | None) -> list[QuarantineEntry]:
@@ -140,7 +147,7 @@ class Quarantine:
         return [_entry_from_row(row) for row in rows]
 
     async def discarded_event_ids(self) -> set[str]:
-        """Return the ids of the events that a person has discarded. Without the table, there are none."""
+        """Return the ids of the events that an operator has discarded. Without the table, there are none."""
         return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
 
     async def discarded_among(self, event_ids: Collection[str]) -> set[str]:
@@ -162,7 +169,10 @@ class Quarantine:
     async def list_discarded(
         self, after: tuple[datetime, str] | None, most: int, *, only_requested: bool
     ) -> list[tuple[datetime, QuarantineEntry]]:
-        """Return the discarded entries that are not stored, backwards from a time and an id, each with its time."""
+        """Return a page of the discarded entries that are not stored, newest first, each with its `discarded_at`.
+
+        `after` has that time and the delivery id of the last entry on the previous page.
+        """
         at, delivery_id = after or (None, "")
         rows = await self._rows.fetch_if_migrated(
             quarantine.LAST_DISCARDED, at=at, after=delivery_id, most=most, only_requested=only_requested
@@ -170,7 +180,7 @@ class Quarantine:
         return [(row[0], _entry_from_row(row[1:])) for row in rows]
 
     async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
-        """Return the events of these deliveries. A large one comes without its value or its arguments."""
+        """Map these deliveries to the texts of their events. A large event lacks its result or its arguments."""
         rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=exactly_once.MARKER_KEY)
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
@@ -187,12 +197,15 @@ class Quarantine:
         }
 
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
-        """Return the deliveries whose events wait for a person."""
+        """Return the deliveries whose events wait for an operator."""
         rows = await RowReader(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
     async def discard(self, *delivery_ids: str) -> None:
-        """Mark events as not needed, and end their requests. If one is for a body of Celery, announce its failure."""
+        """Mark events as not needed, and withdraw their retry requests.
+
+        If an event is for the body of a Celery task, also report the failure of that task to Celery.
+        """
         if not delivery_ids:
             return
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
@@ -205,14 +218,17 @@ class Quarantine:
                 await self._notify_waiting_tasks(entry.key, entry.task_id)
 
     async def _notify_waiting_tasks(self, key: str, task_id: str) -> None:
-        """Each step has its own transaction, because the database or the account may lack its tables."""
+        """Mark the task's result as discarded, and have the tasks that wait for its key checked soon.
+
+        Each of the two has its own transaction, because the database or the account may lack its tables.
+        """
         queue_id = self._scope["queue_id"]
         mark = partial(repairs.note_discarded_result, key=key, task_id=task_id, queue_id=queue_id)
         await if_migrated(self._lane.run(mark, budget_s=CALL_S))
         await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None) -> None:
-        """Discard an event, and write its `failure_notice_row` in the same transaction."""
+        """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one."""
         notice = failure_notice_row(event, outcome)
 
         async def work(tx: Transaction) -> None:
@@ -224,7 +240,7 @@ class Quarantine:
         note_write()
 
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
-        """Ask the workers to try these events once more. A request that is not carried out yet stays one request."""
+        """Ask the workers to try these events once more. Repeating a pending request adds no further try."""
         if delivery_ids:
             await self._execute(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
 
@@ -237,7 +253,7 @@ class Quarantine:
     async def take_request(
         self, delivery_id: str, lease_s: int, check: Callable[[Transaction], Awaitable[object]]
     ) -> bool:
-        """Keep a request from other workers for a time. Return False if it is taken or over.
+        """Claim a retry request for `lease_s`. Return False if another worker has it, or if it is no longer pending.
 
         `check` runs at the end of the transaction, and can refuse it.
         """
@@ -267,7 +283,11 @@ class Quarantine:
 
 
 def _entry_from_row(row: tuple[Any, ...]) -> QuarantineEntry:
-    """Return the entry for a row of a statement that lists entries."""
+    """Convert a row of a query that lists entries.
+
+    Its columns are the fields of an entry up to `recorded_sha256`. One more column has a fragment of the event's JSON,
+    from which the key and the handler are read.
+    """
     *_, key, handler = read_identifiers(row[-1].rstrip(",") + "}")
     entry = QuarantineEntry._make((*row[:-1], key, handler, None))
     detail, message = split_detail(entry.detail)

@@ -1,4 +1,7 @@
-"""Retry or discard results that cannot be stored, for the buttons of a page and for `receiver quarantine`.
+"""Retry or discard results that the receiver could not store, for the dashboard and for `receiver quarantine`.
+
+Such a result is known in two places, which these functions keep in agreement. Orbit has its *delivery*, which it
+retries until that expires. The quarantine, the receiver's dead-letter table, has an entry with a copy of the event.
 
 Nothing here runs a handler, so any process can call it. All functions raise OrbitError and DatabaseError, and are safe
 to cancel.
@@ -33,11 +36,12 @@ async def retry_results(
 ) -> set[str]:
     """Have a worker try each of these results once more, also a discarded one. Safe to repeat.
 
-    Return the deliveries whose results will be tried, or are stored. One that waits for the countdown of its own task
-    is left alone.
+    Return the deliveries whose results will be tried, or are stored. A delivery that only waits for the countdown of
+    its task's own retry is left alone.
 
-    Orbit delivers those that are due or have expired. For all others, the quarantine gets a request, because Orbit
-    could only hurry all deliveries of a cause together, and never delivers a discarded or acknowledged one.
+    Orbit itself redelivers those that are pending or have expired. For all others, a retry is requested in the
+    quarantine. Orbit could only speed up all deliveries with the same cause together, and it never delivers a discarded
+    or acknowledged one.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await quarantine.read_states(delivery_ids)
@@ -68,11 +72,11 @@ async def retry_results(
 async def discard_results(
     client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Sequence[str]
 ) -> set[str]:
-    """Give up these results, and return the deliveries of those that will not be stored. Safe to repeat.
+    """Discard these results, and return the deliveries of those that will not be stored. Safe to repeat.
 
-    This does not wait for a delivery that a receiver is trying at this moment. The mark in the quarantine holds all the
-    same, and Orbit then lists the delivery with the cause `discarded`, until its discard is repeated. For the body of a
-    Celery task, a worker does that.
+    This does not wait for a delivery that a receiver is trying at this moment. The discard in the quarantine still
+    applies. Orbit then lists the delivery with the cause `discarded` until the discard is repeated. For the body of a
+    Celery task, a worker repeats it.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
@@ -104,7 +108,7 @@ async def add_missing_rows(
 ) -> None:
     """Copy the events of failed deliveries into the quarantine, if it lacks them because it was full or was restored.
 
-    A discard needs the row too: in Orbit alone, it holds for one subscription, and is lost if Orbit is restored.
+    A discard needs the row too. In Orbit alone, it applies to only one subscription, and is lost if Orbit is restored.
     """
     known = await quarantine.read_states([delivery.delivery_id for delivery in deliveries])
     lacking = {delivery.event_id: delivery for delivery in deliveries if delivery.delivery_id not in known}
@@ -118,7 +122,7 @@ async def add_missing_rows(
 
 
 async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
-    """Discard in Orbit what the quarantine has already discarded. Return the deliveries that a receiver has now."""
+    """Discard in Orbit what the quarantine has already discarded. Return the deliveries that are still leased."""
     # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
     refused = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
     stored = _entry_ids_in(
@@ -162,7 +166,10 @@ async def note_replayed(client: OrbitClient, subscription_id: str, stored: Seque
 
 
 async def _grant_one_more(client: OrbitClient, delivery: DeliveryRecord) -> None:
-    """Two callers that have seen the same expiry use the same key, so they add one attempt together."""
+    """Give an expired delivery one more attempt.
+
+    Two callers that have seen the same expiry use the same idempotency key, so together they add only one.
+    """
     await client.grant(f"retry:{delivery.delivery_id}:{delivery.attempt_budget}", delivery.delivery_id, 1)
 
 
@@ -191,6 +198,7 @@ async def _change_each(
 
 
 def _is_counting_down(delivery: DeliveryRecord) -> bool:
+    """Whether the delivery waits because the body of its `exactly_once` task has asked for a retry."""
     return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
 
 

@@ -1,4 +1,7 @@
-"""Read a subscription's deliveries and their frozen events from Orbit, page by page."""
+"""Helpers that read a subscription's deliveries and events from Orbit, page by page.
+
+A *delivery* is Orbit's record of sending one event to one subscription. Its `epoch` is 0 until it is first sent.
+"""
 
 from __future__ import annotations
 

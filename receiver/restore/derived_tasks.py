@@ -1,11 +1,14 @@
-"""Compare the tasks that a replay has derived with those in Orbit. `receiver.records.outbox.replayed` says why.
+"""After a replay, make sure that the tasks which the handler has submitted again do not run twice.
 
-A row whose key Orbit has becomes `submitted`, and nothing is sent. Any other waits for a person.
+A replay calls the handler again for results that a restore has lost. The handler then also submits its follow-up tasks,
+the *derived* tasks, a second time. Their outbox rows are written in the state `refused`, so that nothing sends them;
+see `receiver.records.outbox.replayed`. This module compares these rows with Orbit. If Orbit has a task with the row's
+key, the row becomes `submitted`, and nothing is sent. Any other row is left to an operator.
 
-A chord that a replay has sent under another id is given up. Celery draws the id of a chord's group anew in each call.
-The members' keys are the same, so they are not sent again, and they report to the first id. The new join would wait for
-ever. Nothing is lost in silence by closing it: the first chord has either sent its callback, or `status` names it as
-lost once a member has ended.
+Celery chords need more, because Celery generates a new id for a chord's group in each call. The members' keys are the
+same, so they are not sent again, and they report to the first id. The chord with the new id would wait for ever, so it
+is discarded. This hides no problem: the first chord has either sent its callback, or `receiver status` reports it as
+lost once a member has finished.
 """
 
 from __future__ import annotations
@@ -43,24 +46,28 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient, Task
 
 BATCH_SIZE: Final = 50
-"""So many tasks are compared at a time. Each has its two payloads in memory."""
+"""The number of tasks that are compared at a time. Each has its two payloads in memory."""
 RETRY_FOR_S: Final = 30.0
+"""How long a request to Orbit is retried."""
 
 SUPERSEDED: Final = "a replay has sent this chord again, but its members belong to the first one"
 
 _GROUP_ID: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
-"""A member names its group in a header. An earlier step of a member names it in its body, which is JSON in a string."""
+"""Finds the ids of groups in a Celery message.
+
+A member has the id in a header. An earlier task in a member's chain has it in its body, which is JSON in a string.
+"""
 
 
 class ComparisonCounts(NamedTuple):
-    """How many tasks now wait for a person, and how many had other arguments than those in Orbit."""
+    """`held` tasks now wait for an operator, and `changed` tasks had other arguments than those in Orbit."""
 
     held: int = 0
     changed: int = 0
 
 
 async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
-    """Decide about the rows that replays have written for the client's queue, also those of an interrupted one.
+    """Compare all rows that replays have written for the client's queue, including those of an interrupted replay.
 
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
@@ -91,7 +98,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
     if groups := {
         group_id for key, request in requests for group_id in groups_only_in(request, bytes(known[key].payload))
     }:
-        # First, because the rows are not compared again once they are recorded.
+        # This comes first, because the rows are not compared again once they are recorded.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:
@@ -137,9 +144,9 @@ def _has_other_arguments(request: bytes, original: Task) -> bool:
 
 
 def groups_only_in(replayed: bytes, original: bytes) -> set[str]:
-    """Return the groups that a replayed message names, but the one in Orbit does not. No I/O.
+    """Return the group ids that occur in a replayed message, but not in the original one in Orbit. No I/O.
 
-    Without the keys of both, only what is readable is compared.
+    If the messages cannot be decrypted, only their readable parts are compared.
     """
     with suppress(KeyMissing, Damaged):
         replayed, original = append_plaintexts(replayed), append_plaintexts(original)

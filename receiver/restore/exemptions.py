@@ -1,4 +1,7 @@
-"""Which events need not be in the inbox. A replay leaves them out, and no check counts them as lost."""
+"""Find the events that need not be stored again: those that are already stored, discarded or pruned.
+
+A replay skips these events, and the checks for lost events do not report them.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,11 @@ if TYPE_CHECKING:
 
 
 class Exemptions(NamedTuple):
-    """The reasons why events need not be stored: they are stored already, discarded, or pruned.
+    """What the receiver's database knows about some events, under the receiver's current name and its earlier ones.
 
-    This covers the receiver's current name and its earlier ones.
+    `stored` and `discarded` have event ids. `pruned_until` is the time up to which events were deleted from the inbox
+    on purpose. `removed_until` is the time up to which Orbit had deleted tasks when the receiver's retention last
+    deleted rows.
     """
 
     stored: set[str]
@@ -30,7 +35,7 @@ class Exemptions(NamedTuple):
     removed_until: datetime | None = None
 
     def is_removed_by_retention(self, occurred_at: datetime | None) -> bool:
-        """Return whether the receiver's retention covers an event that Orbit no longer has."""
+        """Whether retention explains that neither the inbox nor Orbit has an event of this time."""
         return bool(self.removed_until and occurred_at and occurred_at <= self.removed_until)
 
     def reason_for(
@@ -66,7 +71,7 @@ async def read_exemptions(
     if unstored := [event_id for event_id in event_ids if event_id not in stored]:
         for name_scope in scopes:
             discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
-            # Only after the inbox: a prune records its time before it removes rows.
+            # Read these after the inbox, because a prune records its time before it deletes rows.
             prune_times.append(
                 await if_migrated(lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
             )

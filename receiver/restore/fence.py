@@ -1,14 +1,17 @@
-"""Notice that a dump is being loaded under a running receiver.
+"""Detect that a backup (an SQL dump) is being loaded into the database of a running receiver.
 
-A dump replaces one table after the other, so a result that is stored meanwhile ends up twice or not at all. The fence
-is a row in the table that a dump replaces first. Receivers keep raising it, and each storing transaction reads it at
-its end. If it is there, and not lower than this process has seen it, the restore had not begun when the transaction
-wrote, and so will replace all of its rows or none.
+A dump replaces one table after the other. So a result that is stored meanwhile can end up twice or not at all. To
+prevent that, the table that a dump replaces first has one row for each receiver, the *fence*. It holds a time, which
+receivers keep raising. Each transaction that stores events reads the fence at its end. If the row exists, and is not
+lower than this process has seen it before, the restore had not begun when the transaction wrote. The restore will then
+replace either all of the transaction's rows or none.
 
-Nothing tells when a restore is over, so a person must, with a start or a replay. Until then the process waits, whatever
-happens to the row or the server. `receiver.restore.fence_state` decides both.
+Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
+replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
+rules for both the beginning and the end.
 
-With an embedded Orbit, nothing pauses. The process ends instead, and the node of the next one waits for the restore.
+If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
+waits for the restore.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 AFTER_STORING_S: Final = 1.0
+"""How long after storing an event the fence is raised."""
 NO_FENCE_EFFECT: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
 NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
@@ -65,10 +69,11 @@ _log: Final = get_logger(__name__)
 
 
 class Fence:
-    """The fence as one process has seen it. The methods raise DatabaseError, and are safe to cancel and to repeat.
+    """One process's view of the fence. The methods raise DatabaseError, and are safe to cancel and to repeat.
 
-    Without a handler, a restore endangers no rows of the user. It then only sets `went_back`, and nothing pauses.
-    With `halt`, a restore calls that function instead, and the lanes need `guard`.
+    Without a handler, a restore endangers none of the user's rows. It then only sets `went_back`, and nothing pauses.
+    `halt` is for an embedded Orbit: a restore calls that function, which ends the process. All transactions must then
+    begin with `guard`.
     """
 
     def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
@@ -102,9 +107,10 @@ class Fence:
             _log.warning("no fence", effect=NO_FENCE_EFFECT, todo=NO_FENCE_ADVICE)
 
     def guard(self, transaction: Transaction) -> None:
-        """With `halt`, let any transaction begin by reading the fence, and halt if it is lower for whatever reason.
+        """With `halt`, make the transaction begin by reading the fence, and halt if it is lower for whatever reason.
 
-        The relay's transactions need this too: they would mark a row as sent, although the restore removes its task.
+        The relay, which submits the outbox's rows to Orbit, needs this too. It would otherwise mark a row as sent,
+        although the restore removes the row's task.
         """
         if (halt := self._halt) is None or (fence_state := self._state) is None:
             return
@@ -129,7 +135,7 @@ class Fence:
     async def check_server(self, transaction: Transaction) -> None:
         """Raise Refusal if a new connection leads to a server that has come back without the receiver's tables.
 
-        A dump may already have brought the fence, which alone would look as after a failover.
+        A dump may already have recreated the fence, and the fence alone would then look as it does after a failover.
         """
         if self._can_pause and (fence_state := self._state) is not None:
             ((server, number),) = await transaction.fetch(fence.READ_SERVER)
@@ -149,7 +155,7 @@ class Fence:
         with self._noting_errors(fence_state):
             before = fence_state.seen
             reading, is_over = await lanes.run(partial(self._advance, fence_state), budget_s=CALL_TIMEOUT_S)
-            # Only now, because other transactions would find the fence lower than a time that is not committed.
+            # Note the new time only after the COMMIT. Before it, other transactions would find the fence too low.
             fence_state.note(before, reading)
             if is_over and reading is not None and self._state is fence_state:
                 self._state = FenceState(reading)
@@ -157,12 +163,12 @@ class Fence:
             raise Refusal(_RESTORING_REASON)
 
     def note_complete(self) -> None:
-        """Learn that the loss check has found every acknowledged event."""
+        """Record that the check for lost events has found every acknowledged event."""
         if self._state is not None:
             self._state.note_complete(time.monotonic())
 
     async def check_loss(self, lanes: LanePool) -> None:
-        """Learn that events are missing. With a handler, raise Refusal if that means a restore."""
+        """React to missing events. With a handler, raise Refusal if only a restore can explain them."""
         if self._can_pause and (fence_state := self._state) is not None:
             await self.advance(lanes)  # first, because only a write is sure to notice a failover
             fence_state.note_loss(await lanes.read(self._read_last_resume, budget_s=CALL_TIMEOUT_S))
@@ -199,7 +205,10 @@ class Fence:
 
     @contextmanager
     def _noting_errors(self, fence_state: FenceState) -> Iterator[None]:
-        """Remember what an error says about a restore. An error about a table becomes a Refusal, if this can pause."""
+        """Record what a database error says about a restore.
+
+        If this fence can pause the receiver, an error about a table becomes a Refusal.
+        """
         try:
             yield
         except DatabaseError as error:
@@ -224,6 +233,7 @@ class Fence:
         return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))
 
     async def _read_last_resume(self, transaction: Transaction) -> FenceReading | None:
+        """Return the reading of the fence that the last start or replay has stored, or None."""
         if await state.find_obstacle(transaction) is not None:
             return None
         try:

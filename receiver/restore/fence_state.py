@@ -1,6 +1,11 @@
-"""What one process knows of the fence: whether a restore has begun, and whether a person has said that it is over.
+"""Decide from the readings of the fence whether a restore of the database has begun, and whether it is over. No I/O.
 
-There is no I/O here. `raised_at` is only compared with other values of its own row, never with a clock.
+The *fence* is a row with a time, `raised_at`, that receivers keep raising. So it only gets lower if the database
+returns to an earlier state; see `receiver.restore.fence`, which does the reading. A restore is over when an operator
+declares that, by starting a receiver or running a replay.
+
+A reading also has `server_run`, which changes with each restart or failover of MySQL, and `number`, which orders the
+readings within one such run. `raised_at` is only compared with other values of its own row, never with a clock.
 """
 
 from __future__ import annotations
@@ -34,10 +39,11 @@ class FenceState:
     """Until this monotonic time, a loss may still come from the last failover or restart."""
 
     def note(self, before: FenceReading, reading: FenceReading | None) -> None:
-        """Take in a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
+        """Record a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
 
-        A failover or a restart can lower the fence too, but takes all tables back at once. So a lower fence means no
-        restore if it is on another run of the server, and that run has let the receiver in from the beginning.
+        A failover or a restart can lower the fence too, but it takes all tables back at once, so nothing needs to
+        pause. A lower fence therefore means no restore if it comes from another run of the server, and that run has
+        never denied access to the receiver.
         """
         if reading is None:
             self.restoring = True
@@ -75,16 +81,17 @@ class FenceState:
         self.restoring |= not is_declared_over
 
     def is_over(self, reading: FenceReading, resumed: FenceReading | None) -> bool:
-        """Return whether a start or a replay has followed the restore. `resumed` is the reading that the last one left.
+        """Whether a start or a replay has followed the restore. `resumed` is the reading that the last of these stored.
 
-        It has if it lifted the pause in the row. It can also come before this process has written that pause, and then
-        shows by being later than the last good reading.
+        Usually, it has cleared the `paused` mark in the row. It can also come before this process has written that
+        mark. It is then recognised because `resumed` is later than the last good reading.
         """
         if reading.paused:
             return False
         if self.paused_at is not None and reading.raised_at > max(self.paused_at, self.seen.raised_at):
             return True
-        # One from another run may have come with the dump. One above the fence was before the dump replaced the fence.
+        # If `resumed` is from another run of the server, it may have come with the dump. If it is above the fence, it
+        # was stored before the dump replaced the fence.
         if resumed is None or resumed.server_run != reading.server_run or resumed.raised_at > reading.raised_at:
             return False
         return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number

@@ -1,7 +1,8 @@
-"""Find events that were acknowledged and are not stored.
+"""Find events that the receiver has acknowledged to Orbit, but that are not in its inbox, as after a restore.
 
-A checkpoint says that everything acknowledged before it is stored, so only what is new must be compared with Orbit. It
-commits in the transaction that has seen those rows. If the database goes back, the checkpoint goes back with it.
+A stored *checkpoint* says that everything acknowledged before it was found in the inbox. So each check only compares
+the events that were acknowledged since. The checkpoint commits in the same transaction that has seen those rows. If the
+database is restored to an earlier state, the checkpoint moves back with it, and the events are compared again.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ CALL_S: Final = 10.0
 
 
 class NodeTooOld(Exception):
-    """The node cannot list what was acknowledged."""
+    """Orbit's server is too old to list the acknowledged events."""
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -48,7 +49,7 @@ class _Progress(msgspec.Struct, frozen=True):
 
 
 class _CheckpointMoved(Exception):
-    """The checkpoint has changed meanwhile: another receiver was faster, or the database went back."""
+    """The checkpoint has changed meanwhile: another receiver was faster, or the database was restored."""
 
 
 class LossCheck:
@@ -64,9 +65,9 @@ class LossCheck:
         self._name = f"checked:{subscription_id}"
         self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
         self.went_back = False
-        """Whether the last call of `missing` found that the stored checkpoint had moved back, as after a restore."""
+        """Whether the last call of `find_missing` found the stored checkpoint moved back, as after a restore."""
         self.found_all = False
-        """Whether the last call of `missing` has compared up to the last page, and has found nothing missing."""
+        """Whether the last call of `find_missing` has compared up to the last page, and has found nothing missing."""
         self._last_position = 0
 
     async def find_missing(self, *, advance: bool = False) -> list[str]:
@@ -99,7 +100,8 @@ class LossCheck:
             if exemptions.reason_for(event.event_id, event.occurred_at):
                 exempt.add(event.event_id)
         if exemptions.removed_until and (rest := [event_id for event_id in event_ids if event_id not in exempt]):
-            # Retention has removed these from both sides since they were listed. If they were lost, `gone` finds that.
+            # Retention has removed these from both sides since they were listed. If they were lost before,
+            # `permanent_losses` finds that.
             exempt |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
         return exempt
 
@@ -128,6 +130,11 @@ class LossCheck:
     async def _compare_page(
         self, progress: _Progress, page: AcknowledgedPage, *, save: bool
     ) -> tuple[list[str], _Progress]:
+        """Return the events of the page that the inbox lacks, and the progress.
+
+        With `save`, store the page's checkpoint if none is missing. Raises _CheckpointMoved.
+        """
+
         async def work(tx: Transaction) -> tuple[list[str], _Progress]:
             missing, newest = await self._find_absent(tx, page.event_ids)
             if save and await self._load_progress(tx, lock=True) != progress:
@@ -146,6 +153,7 @@ class LossCheck:
         return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
 
     async def _load_progress(self, tx: Transaction, *, lock: bool = False) -> _Progress:
+        """Read the stored progress. Start from the beginning if it is missing, unreadable or void."""
         try:
             progress = msgspec.json.decode(
                 await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Progress

@@ -1,6 +1,10 @@
-"""Find the tasks that Orbit has confirmed to the outbox and then lost, because its database went back.
+"""Find the tasks that Orbit has accepted from the outbox and then lost, because its own database was restored.
 
-Such a task never runs. One whose result is stored has run, so Orbit is not asked for it.
+Such a task never runs, so `receiver status` and `receiver verify --platform` report it. A task whose result is stored
+has run, so Orbit is only asked about the *unanswered* outbox rows: those that are submitted, but have no result.
+
+The argument `removed_until` returns the time up to which Orbit's retention has deleted tasks. A task that may have been
+deleted on purpose does not count as lost.
 """
 
 from __future__ import annotations
@@ -24,8 +28,10 @@ RECENT_ROWS: Final = 20_000
 """`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
 RECENT_ROWS_IF_BRIEF: Final = 10_000
 SPOT_CHECKS: Final = 100
-"""A page renews itself, so it looks at fewer rows, and asks Orbit for about so many of those without a result. A
-database that goes back loses an unbroken run of tasks, so only a short run in a long backlog can lie between two."""
+"""A web page refreshes itself, so its brief check reads fewer rows, and asks Orbit about a sample of this size.
+
+A restore loses an unbroken series of tasks. So the sample can only miss a short series in a long backlog.
+"""
 COMPARE_TIMEOUT_S: Final = 20.0
 
 _TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver verify --platform"
@@ -41,7 +47,8 @@ class CannotReadTasks(Exception):
 class RecentLostTasks(NamedTuple):
     """The lost tasks among those that were submitted last.
 
-    Rows that were submitted before `since` were not compared. `unfinished` is why not all the others were.
+    Rows that were submitted before `since` were not compared. If the comparison of the others was incomplete,
+    `unfinished` has the reason.
     """
 
     tasks: TaskList = TaskList()
@@ -79,8 +86,7 @@ async def find_lost_tasks(
 ) -> AsyncIterator[list[OutboxEntry]]:
     """Yield pages of the submitted rows that have no stored result, and whose tasks Orbit does not have.
 
-    A task that Orbit's retention may have removed is not lost. Raises MayNotAsk, OrbitError and NotCommitted. Safe to
-    cancel.
+    Raises CannotReadTasks, OrbitError and NotCommitted. Safe to cancel.
     """
     async for entries in outbox.pages_without_result(since):
         yield await _lost_among(client, entries, removed_until)
@@ -92,7 +98,7 @@ async def _lost_among(
     # The client joins these calls into a few requests.
     known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in entries))
     unknown = [entry for entry, is_known in zip(entries, known, strict=True) if not is_known]
-    # Asked afterwards, because retention goes on meanwhile.
+    # Ask for this time last, because retention goes on meanwhile.
     if unknown and (until := await removed_until()):
         removed = parse_time(until, "removed_until")
         unknown = [entry for entry in unknown if not _may_be_removed(entry, removed)]
@@ -102,7 +108,10 @@ async def _lost_among(
 async def find_removed_tasks(
     client: OrbitClient, entries: list[OutboxEntry], removed_until: Callable[[], Awaitable[str | None]]
 ) -> list[OutboxEntry]:
-    """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `find_lost_tasks` does."""
+    """Return those of the submitted rows whose tasks Orbit's retention has deleted.
+
+    Raises CannotReadTasks and OrbitError. Safe to cancel.
+    """
     if not entries or not (until := await removed_until()):
         return []
     old = [entry for entry in entries if _may_be_removed(entry, parse_time(until, "removed_until"))]

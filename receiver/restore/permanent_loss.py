@@ -1,8 +1,11 @@
-"""Find lost events that no replay can bring back, because Orbit's retention has removed them too.
+"""Find events that are lost for good: a restore has removed them from the inbox, and Orbit has deleted them too.
 
-Orbit keeps the ids of the last acknowledged events that it has removed. If the database went back to before any removed
-event, it also lacks these last ones, so comparing them is enough. Orbit replaces the ids as it removes more, so an
-event that was once found missing is noted in `receiver_state`, until it is stored or a person dismisses it.
+No replay can recover such events, so they are reported to the operator. Orbit keeps the ids of the last acknowledged
+events that its retention has deleted. If the receiver's database was restored to a time before any deleted event, it
+also lacks these last ones, so comparing them is enough.
+
+Orbit replaces these ids as it deletes more. So an event that was once found missing is recorded in `receiver_state`,
+until it is stored or an operator dismisses it.
 """
 
 from __future__ import annotations
@@ -30,10 +33,13 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 MAX_RECORDED_IDS: Final = 500
-"""The note holds at most this many missing ids, and twice as many dismissed ones. One id is enough to report a loss."""
+"""The record holds at most this many missing ids, and twice as many dismissed ones. One id suffices to report a loss.
+"""
 
 
 class _LossRecord(msgspec.Struct, frozen=True):
+    """The event ids in `receiver_state`: those that were found missing, and those that an operator has dismissed."""
+
     missing: tuple[str, ...] = ()
     dismissed: tuple[str, ...] = ()
 
@@ -89,7 +95,7 @@ class PermanentLosses:
         return None if page is None else page.removed_until or None
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
-        """Return the stored note, the lost events that Orbit has removed, and the lost events that it still has."""
+        """Return the stored record, the lost events that Orbit has deleted, and the lost events that it still has."""
         record = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
         removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
         occurred_at_of: dict[str, datetime | None] = {
@@ -119,6 +125,7 @@ class PermanentLosses:
         return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
     async def _save(self, before: _LossRecord, record: _LossRecord) -> None:
+        """Replace the stored record `before` with `record`, if they differ and the table can be used."""
         if record != before and await state.why_unusable(self._lanes) is None:
             await self._lanes.run(partial(self._write, before, record), budget_s=state.CALL_TIMEOUT_S)
 

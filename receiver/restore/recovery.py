@@ -1,4 +1,8 @@
-"""What a running receiver does around each loss check: advance the fence before it, and replay lost events after it."""
+"""What a running receiver does around each periodic check for lost events; see `receiver.restore.watch`.
+
+Before the check, it raises the *fence*, a row whose time only gets lower if a backup is being restored. If the check
+finds that acknowledged events are missing, it replays them from Orbit, unless the restore is still running.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +30,10 @@ _log: Final = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The steps that `LossWatch` runs before a check and after a loss. The methods are safe to cancel.
+    """The callbacks that `LossWatch` runs before a check and after a loss. The methods are safe to cancel.
 
-    `consistent` tells whether the inbox and the views agree.
+    `admission` checks whether this receiver may store events, and raises Refusal if not. Reporting that to `health`
+    pauses the receiver. `consistent` returns whether the inbox and the views agree.
     """
 
     client: OrbitClient
@@ -56,7 +61,7 @@ class Recovery:
     async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
         """Replay all events that were acknowledged and are not stored, unless a restore is still running.
 
-        A receiver that is starting takes no deliveries until this calls `take_deliveries`, or ends.
+        A receiver that is starting takes no deliveries until this method calls `take_deliveries`, or returns.
         """
         if self.settings.handler is None:  # only a handler can depend on getting the older results first
             take_deliveries()

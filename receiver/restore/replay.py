@@ -1,4 +1,6 @@
-"""Read frozen events from Orbit, and store those that the inbox lacks as if they had just arrived.
+"""Replay: read past events from Orbit, and store those that the inbox lacks as if they had just arrived.
+
+`receiver replay` does this after a restore of the database, and so does a running receiver that finds events missing.
 
 Orbit first lists ids, so stored results never cross the network. Skipping stored events only saves work: the store
 still recognises a duplicate, also if a receiver stores the event at the same moment. No position is kept; the next run
@@ -76,8 +78,9 @@ class ReplaySelection(NamedTuple):
 class ReplayCounts:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
-    Orbit's retention has removed tasks that finished up to `removed_until`. Of the tasks that the handler has derived
-    again, `held_tasks` wait for a person, and `changed_tasks` had other arguments than those in Orbit.
+    `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
+    finished up to `removed_until`. Of the tasks that the handler has submitted again, `held_tasks` wait for an
+    operator, and `changed_tasks` had other arguments than those in Orbit.
     """
 
     listed: int = 0
@@ -99,7 +102,10 @@ class ReplayRefused(Exception):
 
 
 class ReplayHandler(Handler):
-    """Calls the handler in the order of the events that were last passed to `expect`, and knows which it has had."""
+    """Calls the handler in the order of the events that were last passed to `expect`.
+
+    It also knows which of them were acknowledged, and so were handled before.
+    """
 
     def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
         super().__init__(handler, mistakes, reader)
@@ -127,7 +133,10 @@ class ReplayHandler(Handler):
     async def invoke(
         self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
     ) -> None:
-        """Call the function. If it has had this result before, the tasks that it derives are set aside."""
+        """Call the function. If it has had this result before, the tasks that it submits are not sent to Orbit.
+
+        `compare_derived_tasks` decides about them after the replay.
+        """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
             await super().invoke(transaction, events, waiting, undoable=undoable)
@@ -155,7 +164,8 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
 class Replay:
     """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
 
-    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    `queue` stores the events, and `side_lanes` are the connections for all other queries. The methods raise
+    ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
 
     def __init__(
@@ -266,6 +276,7 @@ class Replay:
             after = page.next
 
     async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
+        """Return the entries whose events must be stored, and count the others by the reason why they need not be."""
         exemptions = await self._read_exemptions([entry.event_id for entry in entries])
         missing = []
         for entry in entries:
@@ -278,6 +289,7 @@ class Replay:
         return missing
 
     async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
+        """Return the texts of as many of the first entries as fit into one answer. A deleted event has None."""
         ids = [entry.event_id for entry in entries[: self._read_size]]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
         # Orbit measures every event that it is asked for, so ask for not many more than fit.
@@ -339,6 +351,7 @@ class Replay:
         return [events[place] for place in sorted(left)]
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
+        """Count and log a refused event, and put it into the quarantine if that is possible."""
         refused = RefusedEvent.from_error(
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
         )

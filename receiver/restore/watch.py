@@ -1,4 +1,7 @@
-"""Check for lost events while a receiver runs, and bring them back if that is allowed."""
+"""A background task of a running receiver that checks periodically for lost events, and has them replayed.
+
+An event is lost if the receiver has acknowledged it to Orbit, but the inbox does not have it, as after a restore.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +23,12 @@ if TYPE_CHECKING:
     from receiver.restore.loss import LossCheck
 
 EVERY_S: Final = 10.0
+"""The time between two checks."""
 EMBEDDED_EVERY_S: Final = 60.0
-"""An embedded Orbit goes back together with the inbox, and its node notices that. So a restore leaves no gap."""
+"""The time between two checks if Orbit is embedded in the receiver's database.
+
+Orbit is then restored together with the inbox, and its node notices that. So a restore leaves no gap.
+"""
 START_S: Final = 3.0
 """How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
 MAX_RETRY_DELAY_S: Final = 600.0
@@ -30,12 +37,15 @@ _log: Final = get_logger(__name__)
 
 
 class LossWatch:
-    """Repeats the loss check, and calls `repair`, if there is one, to replay the missing events.
+    """Repeats the loss check. Each repetition is a *round*, in which it calls these functions:
 
-    `before` runs at the start of each round, and can end the round with an exception. At least `missing` acknowledged
-    events that Orbit still has are not stored; it is None before the first check. At least `lost_for_good` events are lost for
-    good, because Orbit has removed them. `on_complete` is called whenever a check has found every event.
-    `on_loss` runs when some are missing, and can end the round too.
+    - `before` runs first. It can end the round by raising an exception.
+    - `on_complete` runs if the check has found every event.
+    - `on_loss` runs if some are missing. It can end the round too.
+    - `repair` replays the missing events. It gets a callback, with which it can let `start` return early.
+
+    `missing` is a lower bound for the lost events that Orbit still has, and is None before the first check.
+    `lost_for_good` is a lower bound for those that Orbit has deleted too.
     """
 
     def __init__(
@@ -66,7 +76,10 @@ class LossWatch:
         self.lost_for_good = 0
 
     async def start(self) -> None:
-        """Check now, and again and again until `close`. Wait for a repair, until it calls the function that it gets."""
+        """Check now, and then periodically until `close`.
+
+        If the first check starts a repair, wait until that has ended or has called its callback.
+        """
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
         with suppress(TimeoutError):
             await asyncio.wait_for(self._first_check_done.wait(), START_S)
@@ -117,7 +130,7 @@ class LossWatch:
             self._on_complete()
         elif missing and self._on_loss is not None:
             await self._on_loss()  # before the loss is recorded, because a dump would fail to insert the same row
-        # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
+        # A database that was not restored lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:

@@ -1,1 +1,13 @@
-"""What comes before the first event: create the tables, subscribe, bind, and check the database."""
+"""What must happen before a receiver stores its first event, and the checks that it repeats later.
+
+install        creates the tables
+subscribe      creates the receiver's subscription in Orbit, and finds it again
+binding        ties the subscription to one receiver name and one database
+names          remembers the receiver's earlier names
+startup        checks the server's settings and the tables
+probe          tests that the database can store and commit events
+admission      repeats the checks whose answers can change while a receiver runs
+connections    warns if the account's connection limit is too low
+advice         says how to fix each problem (no I/O)
+spelling       recognises misspelt settings and options (no I/O)
+"""

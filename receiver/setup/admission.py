@@ -1,8 +1,12 @@
-"""What is checked on each connection and in each storing transaction, because it can change while a receiver runs.
+"""Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
-An instance or a command that changes the receiver's name or handler, or prunes tasks, first commits a note about this
-in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees every note that is
-older than their delivery. A refusal pauses the receiver, whose probe then repeats the check until it passes.
+The answer can change while a receiver runs. The DSN can come to lead to another database, a backup can be restored, the
+receiver can be renamed or get a handler, and old tasks can be pruned.
+
+An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
+is a named value in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees
+every note that is older than their delivery. A refusal pauses the receiver, which then repeats the check until it
+passes.
 """
 
 from __future__ import annotations
@@ -62,7 +66,7 @@ class Admission:
 
     @property
     def for_store(self) -> dict[str, Any]:
-        """The arguments of a store that makes these checks."""
+        """The keyword arguments for a `Store` that makes these checks."""
         return self._settings.store_arguments | {
             "admit": self._admit_events,
             "earlier_names": lambda: self.earlier_names,
@@ -91,7 +95,7 @@ class Admission:
 
     @contextmanager
     def requested(self, event_id: str | None) -> Iterator[None]:
-        """Admit an event however old it is, because a person has asked for it."""
+        """While the context is open, admit this event however old it is, because an operator has asked for it."""
         self._requested.add(event_id)
         try:
             yield
@@ -104,6 +108,7 @@ class Admission:
         return await self.check_notes(transaction)
 
     async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
+        """Run `check`, and return an error by event id for each event that is too old to be stored."""
         pruned_until = await self.check(transaction)
         if pruned_until is None or self._settings.handler is None:
             return {}

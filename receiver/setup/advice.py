@@ -1,4 +1,4 @@
-"""What to do about each problem that the start of a receiver can find. No I/O."""
+"""The advice that `receiver doctor` prints for problems with the database, the subscription and privileges. No I/O."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def for_subscription(error: Exception) -> str:
 
 
 def excess_privileges(grants: Iterable[str], database: str) -> list[str]:
-    """Return the privileges of TOO_MUCH that these lines of SHOW GRANTS give for the receiver's tables."""
+    """Return the UNNEEDED_PRIVILEGES that these lines of SHOW GRANTS give for the receiver's tables."""
     excess: set[str] = set()
     for line in grants:
         grant = _GRANT.match(line)
@@ -66,7 +66,7 @@ def _matches_database(granted: str, database: str) -> bool:
     """Return whether the name in a grant, which can have the wildcards of LIKE, matches the database."""
     if granted == "*":
         return True
-    # A backslash and the character after it are one sign, which is no wildcard.
+    # A backslash and the character after it are one token, which is never a wildcard.
     tokens = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
     pattern = "".join({"_": ".", "%": ".*"}.get(token, re.escape(token[-1])) for token in tokens)
     return re.fullmatch(pattern, database, re.DOTALL) is not None

@@ -1,10 +1,13 @@
-"""A subscription belongs to one receiver: a name, a database, and whether it has a handler.
+"""Bind a subscription in Orbit to one receiver, so that a misconfigured process cannot take its events.
 
-A database is known by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before the
-first start has no id. It is known by its location: the same server and database name as at the last start. Orbit also
-remembers the handler, because such a dump has forgotten it.
+The *binding* has the receiver's name, the identity of its database, and whether it uses a handler. The first start
+creates it, later starts check it, and `receiver bind` replaces it.
 
-Everything here is safe to cancel and to repeat. The id is committed before Orbit hears of it, and on both sides the
+A database is identified by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before
+the first start has no id. It is identified by its location instead: the same server and database name as at the last
+start. Orbit also remembers whether there is a handler, because such a dump does not say so.
+
+Everything here is safe to cancel and to repeat. The id is committed before it is sent to Orbit, and on both sides the
 first writer wins.
 """
 
@@ -35,6 +38,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 HANDLER_NOTE: Final = "handler"
+"""The name in `receiver_state` of the value that says whether the receiver uses a handler."""
 REBIND_ADVICE: Final = (
     "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
 )
@@ -205,12 +209,14 @@ async def _store_names(
 
 
 async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    """Commit `work`, which must be idempotent, with a few retries."""
     return await retry_transient(
         lambda: lane.run(work, budget_s=state.CALL_TIMEOUT_S), tries=4, pause_s=0.1, idempotent=True
     )
 
 
 async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:
+    """Raise BindingRefused if this receiver's name is an earlier name of another receiver."""
     for subscription_id, other in (await names.read_recorded_names(lane, settings.scope["queue_id"])).items():
         if subscription_id != settings.subscription_id and settings.consumer_name in other.others:
             raise BindingRefused(

@@ -1,4 +1,7 @@
-"""Whether a receiver fits into the connections that its account may have. It shares them with the application."""
+"""Warn at a receiver's start if it could use up the connections that its MySQL account may have.
+
+The application usually shares that account, so it would be locked out too.
+"""
 
 from __future__ import annotations
 
@@ -48,10 +51,12 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
 
 
 def advice_for_limit(limit: int, own: int, slots: int, *, fewest: int, chosen: bool) -> str | None:
-    """Return what to do if `own` connections and one for each slot are too many for the account, or None. No I/O.
+    """Return what to do if the process needs too many connections for the account's `limit`, or None. No I/O.
 
-    A deploy runs the old and the new process side by side, so two must fit. Whoever has `chosen` the number knows what
-    else uses the account, and is only warned if nothing is left.
+    The process has `own` connections, and one for each of its `slots`, which is the number of tasks that it runs at
+    once. `fewest` is the lowest possible value of `own`. A deploy runs the old and the new process side by side, so two
+    must fit. But an operator who has `chosen` the number knows what else uses the account, and is only warned if no
+    connection is left.
     """
     if limit == 0 or (own + slots) * (1 if chosen else 2) < limit:
         return None

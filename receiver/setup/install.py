@@ -53,9 +53,9 @@ async def init(dsn: DSN) -> int:
 
 
 async def _refuse_existing_tables(lane: Lane) -> None:
-    """Raise InstallRefused if the database has one of the receiver's tables, or the platform's tables.
+    """Raise InstallRefused if the database has one of the receiver's tables, or Orbit's tables.
 
-    Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them.
+    Existing tables are never changed or repaired. If an `init` failed in the middle, an operator must check them.
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:

@@ -1,4 +1,7 @@
-"""The earlier names of a subscription's receiver. A result that was handled under one of them is not handled again.
+"""Record and read the earlier names of a receiver that was renamed.
+
+The inbox stores events under the receiver's name. The earlier names are needed so that a result that was handled under
+one of them is not handled again.
 
 Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
 remembers them too, because Orbit can be restored as well, and because some commands do not ask Orbit.
@@ -37,7 +40,7 @@ class ReceiverNames(msgspec.Struct, frozen=True):
 
 
 async def read_recorded_names(lane: Lane | LanePool, queue_id: str) -> dict[str, ReceiverNames]:
-    """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
+    """Return the names that the database has recorded, by subscription id. Raises NotCommitted. Safe to cancel."""
     notes = await state.read_with_prefix(
         lane, {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}, NOTE_PREFIX, _MAX_SUBSCRIPTIONS
     )

@@ -1,4 +1,8 @@
-"""Tests whether the database can store and commit events: at the start, for `doctor`, and at the end of an outage."""
+"""Test whether the database can store and commit events: at the start, for `doctor`, and during an outage.
+
+The tests leave the tables as they were. `rehearse` stores fake events and rolls back, and `prove_commit` commits a
+transaction whose two changes cancel each other out.
+"""
 
 from __future__ import annotations
 
@@ -63,8 +67,8 @@ class Probe:
     async def is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
-        The event `in_doubt` is stored as the test of a COMMIT if no inbox row is available for `prove_commit`. `probes`
-        is only logged.
+        `in_doubt` is an event that the outage has interrupted. It is stored as the test of a COMMIT if no inbox row is
+        available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
         """
         self.lane.admit_again()  # another database's dump may have been loaded meanwhile
         try:
@@ -84,7 +88,7 @@ class Probe:
         return False
 
     async def rehearse(self) -> None:
-        """Store made-up events as real ones are (new, stale, in a group), and roll back. No handler is called.
+        """Store fake events as real ones are (a new one, a stale one, a batch), and roll back. No handler is called.
 
         Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
         Safe to cancel.

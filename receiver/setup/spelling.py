@@ -1,7 +1,8 @@
-"""Recognise a name that was probably meant to be one of our settings or task options. No I/O.
+"""Recognise a misspelling of one of the receiver's settings or task options, so that it can be reported. No I/O.
 
 An unknown name is no mistake in itself: Kubernetes sets RECEIVER_SERVICE_HOST, and an application may have its own
-RECEIVER_EMAIL. So a name only counts if it has all the words of ours, and no others. It is reported, but never used.
+RECEIVER_EMAIL. So a name only counts as a misspelling if it has all the words of a known name, and no others. Its value
+is never used.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ def similar_option(name: str, options: Iterable[str]) -> str | None:
 
 
 def _split_prefix(name: str) -> tuple[str, str]:
+    """Split a setting's name into its prefix and the rest. Both are empty if it has none of our prefixes."""
     match = _NAME.fullmatch(name)
     return (match[1], match[2]) if match else ("", "")
 
@@ -73,4 +75,5 @@ def _is_same_word(candidate: str, ours: str) -> bool:
 
 
 def _deletion_variants(word: str) -> set[str]:
+    """Return the word itself, and each word that results from deleting one of its letters."""
     return {word, *(word[:index] + word[index + 1 :] for index in range(len(word)))}

@@ -1,8 +1,8 @@
-"""Check that the server does not lose confirmed commits, and that the tables are those of the receiver.
+"""Check that the MySQL server does not lose confirmed commits, and that the receiver's tables are as expected.
 
-There are two checks. The check at the start refuses everything that is not as intended. The check after an outage only
-refuses what would store events wrongly or not at all. Both accept columns, indexes and triggers that somebody has
-added.
+There are two checks. `check_at_start` refuses everything that is not as intended. `check_essentials`, which runs after
+an outage and before maintenance commands, only refuses what would store events wrongly or not at all. Both accept
+columns, indexes and triggers that somebody has added.
 
 An account only sees triggers with the TRIGGER privilege, which the receiver's account does not have. This is no
 problem, because the `Store` does not use any value that a trigger can change.
@@ -65,7 +65,7 @@ async def check_at_start(lane: Lane) -> None:
 
     Log a warning for harmless additions to the tables, and one if the quarantine cannot be used.
     """
-    # Only here, because a table that goes missing later may be about to come back from a dump.
+    # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
     settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
@@ -122,7 +122,10 @@ async def check_essentials(lane: Lane) -> None:
 
 
 async def check_database(transaction: Transaction, to_create: str = "") -> tuple[list[Problem], Differences]:
-    """Return the wrong settings of the server, and the differences of the tables."""
+    """Return the wrong settings of the server, and the differences of the tables.
+
+    `to_create` is the advice for a table that is missing.
+    """
     settings = await check_settings(transaction, Requirements())
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
 

@@ -1,6 +1,7 @@
-"""`receiver init --subscribe`: subscribe a receiver to the results of its queue, once for each name and queue.
+"""Create the subscription through which Orbit delivers a queue's results to a receiver, and find it again.
 
-The other commands find that subscription again.
+`receiver init --subscribe` creates one for each receiver name and queue. The other commands look it up with
+`with_subscription`. A subscription's *window* limits how many events can be unacknowledged at a time.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ async def subscribe(settings: Settings) -> Subscription:
 
 async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     queue_id = settings.credentials.queue_id
-    # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
-    # one that created the subscription, so a window that was changed since then causes no conflict, and is kept.
+    # Orbit finds an earlier subscription by this idempotency key, so it must never change. Orbit compares the request
+    # with the one that created the subscription, so a window that was changed since then causes no conflict, and stays.
     key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
     types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
     request = CreateSubscription(queue_id=queue_id, event_types=types)

@@ -1,4 +1,8 @@
-"""Test the whole way from an application's transaction to its results: `run_tasks_sync(app)`."""
+"""Test helpers that run an application's tasks without Orbit: `run_tasks_sync(app)`.
+
+They take the tasks that the application has committed into the outbox, run each as a worker would, and store its result
+as a receiver would.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ if TYPE_CHECKING:
 
 _LIMITS: Final = Limits()
 _MAX_DELIVERIES: Final = 1000
-"""A task may retry without end, but a test must end."""
+"""The body of an `exactly_once` task may ask for retries without end, but a test must end."""
 
 
 class TaskFailed(Exception):
@@ -81,7 +85,8 @@ async def run_tasks(
             for key, queue_id, task in tasks:
                 handler = _find_handler(app, task)
                 task_id = new_id()
-                # As in a relay, the row notes its queue, because its result can only be found with that.
+                # Mark the row as submitted, as the relay does. A row without a queue gets one, because its result can
+                # only be found with that.
                 chosen_queue_id = None if queue_id else QUEUE_ID
                 values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id], "chosen": chosen_queue_id}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
@@ -114,7 +119,10 @@ async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key
 
 
 async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
-    """Store an event as often as its function asks for, and announce the failure if that gives up."""
+    """Call `store` until the body of the event's task stops asking for a retry.
+
+    If the body gives up, write the task that reports its failure to Celery.
+    """
     for attempt in range(1, _MAX_DELIVERIES + 1):
         token = ATTEMPTS.set({event.event_id: attempt})
         try:
@@ -144,7 +152,11 @@ def run_tasks_sync(
 
 
 async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
-    """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
+    """Return the key, queue id and request of each task that can run, by priority and age.
+
+    Tasks with `after=` are released first, if the tasks that they wait for have finished. Tasks with a delay are only
+    included with `delayed`. A test waits for no delay, so a delay does not change the order.
+    """
     for key, queue_id in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))

@@ -1,18 +1,21 @@
-"""Remove what is too old. A person starts that with `receiver prune`, or a worker does it by its retention.
+"""Delete old data. An operator does that with `receiver prune`, and a worker does it periodically by its retention.
 
-prune                       the command: remove the results of old events, or the rows of old tasks
-retention                   the worker's passes, which begin with Orbit
-sweep                       one such pass over the receiver's tables
-leftovers                   large messages, revocations and control messages, for the command and the worker
-expiry                      expired rows of Celery's result backend, for the command and the worker
-joins                       joins, their members and the blocked rows of lost chords, for the command and the worker
-receipts                    the receipts of `once`, for the command and the worker
-messages                    the messages of `first_time`, for the command and the worker
-awaited                     which rows must stay for the tasks that wait for others, and for receipts
-chords                      which chords a task or a person can still complete
-needs                       the privileges, permissions and indexes for it
-tasks                       the transaction that removes a task's rows, for the command and the worker
-steps                       what these share: small transactions with pauses between them
-removal                     no I/O: which of these rows can go together
-horizon                     ask Orbit what it can still deliver
+prune           the command's deletion of old results, or of all rows of old tasks
+retention       the worker's periodic job, which first deletes in Orbit
+sweep           one pass of that job over the inbox, the views, the quarantine and the outbox
+requirements    checks the privileges, permissions and indexes that retention needs
+horizon         asks Orbit which events it can still deliver
+
+The command and the worker share the other modules:
+
+tasks           locks and deletes the events and views of old tasks
+removal         decides which of these rows can be deleted together (no I/O)
+dependencies    finds the rows that must stay, because waiting tasks or receipts need them
+joins           deletes the joins of finished tasks and of abandoned chords
+chords          finds the chords that no task can complete any more
+receipts        deletes the receipts of `once`
+messages        deletes the messages that `first_time` has recorded
+expiry          deletes the expired rows of Celery's result backend
+leftovers       deletes large messages, revocations and control messages
+common          the base class of these cleanups, and the pauses between their transactions
 """

@@ -1,8 +1,12 @@
-"""Find the chords to which a task can still report, now or after a person's repair.
+"""Find the Celery chords that are abandoned: no task can report to them any more, even if an operator retries it.
 
-A join only knows the members that have ended. But a task that leads to a member's end has the id of the chord's group
-in its message: as a member, as an earlier step of one, or as the callback of an inner chord. And it has a row in the
-outbox for as long as it can run or be retried. So the messages of all rows without a success are searched for that id.
+A chord is a group of tasks, its *members*, with a callback that runs when all of them have finished. The module `joins`
+deletes abandoned chords, and `receiver status` uses the same search to find stalled ones.
+
+A chord's own rows only list the members that have already finished, so they cannot answer the question. But every task
+that can lead to a member's outcome has the id of the chord's group in its message: the member itself, an earlier task
+in the member's chain, or the callback of an inner chord. And every task has a row in the outbox for as long as it can
+run or be retried. So this module searches the messages of all tasks that have not succeeded for that id.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ T = TypeVar("T")
 
 PAGE_SIZE: Final = 1000
 MAX_SENDING_TIME: Final = timedelta(days=1)
-"""A message that cannot be searched counts for a chord unless it was sent this long after the chord's last change."""
+"""A message that cannot be searched may belong to any chord, unless it was sent this long after its last change."""
 
 _SEARCHABLE_TYPES: Final = frozenset(
     {"application/json", "application/x-python-serialize", "application/x-msgpack", "application/x-yaml"}
@@ -44,13 +48,13 @@ _SEARCHABLE_ID: Final = re.compile(r"[\w.:-]+")
 _ZLIB: Final = "application/x-gzip"
 """kombu's name for the compression that the steps of a long chain have."""
 _MAX_DECOMPRESSED_BYTES: Final = 1024 * 1024
-"""A few bytes can expand to any size. This is more than a step has that a worker compresses."""
+"""A few compressed bytes can expand to any size. No message that a worker compresses is as large as this limit."""
 
 _READ_PARTS: Final = pyformat_sql(READ_PARTS)
 
 
 class IncompleteChord(NamedTuple):
-    """A chord that is not complete. `key` is that of its own blocked row."""
+    """A chord whose members have not all finished. `key` is that of the chord's own blocked row in the outbox."""
 
     group_id: str
     key: str | None
@@ -58,18 +62,26 @@ class IncompleteChord(NamedTuple):
 
 
 class MessageText(NamedTuple):
-    """The `text` of a message. It has all that the message says if it `is_whole`, unlike one in bzip2."""
+    """The searchable `text` of a Celery message.
+
+    `is_whole` is false if a part of the message could not be decoded, for example because it is compressed with bzip2.
+    """
 
     text: bytes
     is_whole: bool
     sent_at: datetime
 
     def mentioned_groups(self, group_ids: Iterable[str]) -> set[str]:
-        """Return those of these groups' ids that the message has."""
+        """Return those of these group ids that occur in the message."""
         return {group_id for group_id in group_ids if group_id.encode() in self.text}
 
     def may_lead_to(self, chord: IncompleteChord, *, is_blocked: bool) -> bool:
-        """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
+        """Whether the task of this message may still report to the chord.
+
+        If the search is not conclusive, the answer depends on when the message was sent. But a row that `is_blocked`,
+        because it waits for a chord itself, only counts if it mentions the group. Otherwise, two failed chords could
+        keep each other from being deleted for ever.
+        """
         if self.mentioned_groups([chord.group_id]):
             return True
         is_certain = self.is_whole and is_searchable(chord.group_id)
@@ -77,12 +89,15 @@ class MessageText(NamedTuple):
 
 
 def is_searchable(group_id: str) -> bool:
-    """Whether every serializer writes this id as it is. An application can choose any text."""
+    """Whether every serializer writes this id unchanged. An application can choose any text as a group id."""
     return _SEARCHABLE_ID.fullmatch(group_id) is not None
 
 
 def decode_for_search(message: Mapping[str, Any]) -> MessageText:
-    """Decode a stored message of Celery as far as that runs no code. No I/O. Raises what a malformed one leads to."""
+    """Decode a stored Celery message as far as that is possible without deserializing it, which could run code.
+
+    No I/O. A malformed message can raise any of the errors that `read_message` catches.
+    """
     text, content_types = json.dumps(message).encode(), []
     compression = message["headers"].get("compression")
     if message.get("content-type"):
@@ -111,7 +126,10 @@ def _decompress(body: bytes) -> bytes | None:
 async def find_abandoned_chords(
     rows: RowReader, receiver_names: Sequence[str], chords: Iterable[IncompleteChord]
 ) -> set[IncompleteChord]:
-    """Return the chords that no task leads to. `names` are those of the views. Raises NotCommitted. Safe to cancel."""
+    """Return those of the chords to which no task can report any more.
+
+    `receiver_names` are the names under which results are stored. Raises NotCommitted. Safe to cancel.
+    """
     abandoned = set(chords)
     if not abandoned:
         return abandoned
@@ -129,6 +147,7 @@ async def find_abandoned_chords(
 
 
 async def _read_unsuccessful_rows(rows: RowReader, receiver_names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
+    """Yield the key, state and request of each outbox row that is not discarded and has no stored success."""
     async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(receiver_names), begun=await rows.now()):
         for keys in split_into_batches((key, size) for key, size, is_unsuccessful in page if is_unsuccessful):
             for row in await run_paced(rows.fetch(REQUESTS, keys=keys)):
@@ -136,7 +155,10 @@ async def _read_unsuccessful_rows(rows: RowReader, receiver_names: Sequence[str]
 
 
 async def read_message(rows: RowReader, request: bytes, decode: Callable[[Mapping[str, Any]], T]) -> T | None:
-    """Decode a request's message. Return None for a task that is not Celery's, or that no worker could read either."""
+    """Pass the Celery message in an outbox row's `request` to `decode`. A large one is loaded from its parts.
+
+    Return None for a task that is not Celery's, or whose message no worker could read either.
+    """
     try:
         task = json.loads(request)
         if task.get("payload_version") != PAYLOAD_VERSION:

@@ -1,4 +1,4 @@
-"""What all kinds of pruning share: small transactions with pauses between them."""
+"""What this package's cleanups share: a base class, and helpers for small transactions with pauses between them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Commit(Protocol):
 
 
 async def run_paced(operation: Awaitable[T]) -> T:
-    """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
+    """Await an operation, and then pause for half as long as it took, so that a busy database gets less work."""
     started_at = time.monotonic()
     result = await operation
     await asyncio.sleep((time.monotonic() - started_at) / 2)
@@ -42,7 +42,7 @@ async def run_paced(operation: Awaitable[T]) -> T:
 
 
 async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) -> list[list[OutboxEntry]]:
-    """Divide rows into the lists for one transaction each. Raises NotCommitted. Safe to cancel."""
+    """Split outbox rows into batches for one transaction each. Raises NotCommitted. Safe to cancel."""
     size_of = await outbox.read_request_sizes(rows, [entry.key for entry in entries])
     return list(split_into_batches((entry, size_of[entry.key]) for entry in entries))
 
@@ -54,9 +54,10 @@ async def can_still_run(client: OrbitClient, key: str) -> bool:
 
 
 class Cleanup:
-    """The base of those who prune the client's queue. `lane` reads, and `commit` has an account that may delete.
+    """The base class of the cleanups that delete old rows of the client's queue.
 
-    Their methods raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
+    `lane` is the database connection for reading, and `commit` runs transactions with an account that may delete. The
+    methods of subclasses raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
     """
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit) -> None:
@@ -67,5 +68,6 @@ class Cleanup:
         self._outbox = Outbox(lane, self._queue_id)
 
     async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
+        """Run `delete` in one transaction after another, until it reports that it has deleted no row."""
         while await run_paced(self._commit(delete)):
             pass

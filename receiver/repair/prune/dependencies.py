@@ -1,10 +1,14 @@
-"""What the tasks with `after` need of the tasks that they wait for.
+"""Find the old rows that pruning must keep, because something else still depends on them.
 
-Such a task reads their results from the outbox and the views. So these rows stay for as long as its join does, and
-`joins` removes that once the task cannot run any more. Whether other tasks wait for that task in turn does not matter,
-so an endless chain only keeps its last links.
+Retention and `receiver prune` ask here before they delete the outbox row, events and view of a task. Tasks are
+identified by their keys (idempotency keys). There are two reasons to keep a task's rows:
 
-The same rows stay while their history has receipts of `once`, which `receipts` removes first.
+- Another task was submitted with `after=`, and waits for this one. It reads this task's result from these rows. A
+  *join* records such a wait, and the tasks that are waited for are its *members*. Their rows stay for as long as the
+  join exists, and the module `joins` deletes that once the waiting task cannot run any more. This is not transitive, so
+  an endless chain of tasks only keeps its last links.
+- The task, or a retry of it, has receipts, which record the finished steps of `once`. The module `receipts` deletes
+  those first.
 """
 
 from __future__ import annotations
@@ -33,7 +37,10 @@ if TYPE_CHECKING:
 
 
 class Dependencies:
-    """Reads the members of one queue. Without their tables, there are none. Raises NotCommitted. Safe to cancel."""
+    """Looks up the dependencies in one queue. If their tables are missing, there are none.
+
+    The methods raise NotCommitted, and are safe to cancel.
+    """
 
     def __init__(self, lane: Lane | LanePool, queue_id: str) -> None:
         self._queue_id = queue_id
@@ -43,7 +50,8 @@ class Dependencies:
         """Return those of these keys whose rows must stay."""
         if not (wanted := set(keys)):
             return set()
-        # In the order in which keys move, so that none slips by.
+        # A key is first only named by an outbox row, and later becomes the member of a join. Reading in the same
+        # order cannot miss a key that moves meanwhile.
         needed = await self._keys_named_by_new_rows(wanted, self._queue_id) | await self._keys_named_by_new_rows(
             wanted, NO_QUEUE
         )
@@ -56,24 +64,25 @@ class Dependencies:
         return [event for event in events if event.keys & needed]
 
     async def removable_entries(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
-        """Leave out the rows of the outbox that must stay."""
+        """Return those of these outbox rows that nothing depends on."""
         needed = await self.needed_keys(entry.key for entry in entries)
         return [entry for entry in entries if entry.key not in needed]
 
     async def _keys_named_by_new_rows(self, wanted: set[str], queue_id: str) -> set[str]:
-        """Look at the blocked rows whose joins no receiver has made yet."""
+        """Return the wanted keys that occur in the `after=` of a blocked outbox row that has no join yet."""
         named_keys: set[str] = set()
         fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
         async for rows in keyset_pages(fetch, at=None, after=""):
             for _, _, after_json in rows:
-                with suppress(msgspec.MsgspecError):  # the row will be refused
+                with suppress(msgspec.MsgspecError):  # a malformed row will be refused, so it waits for nothing
                     named_keys |= wanted.intersection(after.decode_after(after_json).keys)
         return named_keys
 
     async def find_blocking_failures(self, most: int) -> list[str]:
-        """Return up to `most` keys of the tasks whose ends hold another task, and which a person can so repair.
+        """Return up to `most` keys of failed tasks that keep another task from starting.
 
-        Those that have held one longest come first, because Orbit would remove them first.
+        Retention asks Orbit to keep these tasks, so that an operator can still retry them. Those that have blocked a
+        task for the longest time come first, because Orbit would delete them first.
         """
         keys: dict[str, None] = {}
         fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)

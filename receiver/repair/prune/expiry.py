@@ -1,12 +1,16 @@
-"""Delete the expired rows of Celery's result backend, whatever the retention is.
+"""Delete the expired rows of Celery's result backend. This follows Celery's own expiry, not the receiver's retention.
 
-| a row whose `due_at` has come                | what happens                             |
-| -------------------------------------------- | ---------------------------------------- |
-| has not expired                              | it is due when it expires                |
-| is of a member of a chord that is not closed | it is due again after `CHORD_RECHECK_S`    |
-| is a piece of a task's current progress      | it is due again after `PROGRESS_RECHECK_S` |
-| is another piece to which its id refers      | it is due again after `UNUSED_PIECES_S`  |
-| any other                                    | it goes, and then its pieces             |
+The rows are in `receiver_results`, whose primary key is a result id and a `part`. The part says what the row holds: a
+task's state, a group, a chord's copy of a member's outcome, or a *piece* of a value that is too large for one row. Each
+row has a `due_at`, at which it is checked here:
+
+| a row whose `due_at` has come, and that               | what happens                             |
+| ----------------------------------------------------- | ---------------------------------------- |
+| has not expired                                       | it is due again when it expires          |
+| belongs to a member of a chord that is not closed     | it is due again after CHORD_RECHECK_S    |
+| is a piece of a task's current progress report        | it is due again after PROGRESS_RECHECK_S |
+| is another piece to which a row with its id refers    | it is due again after UNUSED_PIECES_S    |
+| is anything else                                      | it is deleted, and then its pieces       |
 
 Rows are locked without waiting, and each is changed by its whole primary key.
 """
@@ -33,25 +37,28 @@ if TYPE_CHECKING:
 
 PAGE_SIZE: Final = 200
 CHORD_RECHECK_S: Final = 3600
-"""So soon after its chord has closed does an expired value go."""
+"""An expired value is deleted at most this long after its chord has closed."""
 PROGRESS_RECHECK_S: Final = 3600
-"""Progress will be replaced. But each postponement writes its pieces into the binary log, so it is not shorter."""
+"""A progress report will soon be replaced. But each postponement writes its pieces to the binary log again."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
-    """Look at all rows that are due, if the table is there. Raises DatabaseError. Safe to cancel and to repeat."""
+    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat."""
     rows = RowReader(lane, {}, CALL_TIMEOUT_S)
     fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
         sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice
         for batch in split_into_batches(sizes):
-            # If this is interrupted, the other pieces go when they are due themselves.
+            # If this is interrupted, the remaining pieces are deleted when they are due themselves.
             for result_id, piece in await run_paced(commit(partial(_process_batch, batch))):
                 await run_paced(commit(partial(_delete_piece, result_id, piece)))
 
 
 async def _process_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[tuple[str, str]]:
-    """Like `_delete_or_postpone`, for pairs of a part and an id. Each chord has its own part, but needs no COMMIT of its own."""
+    """Call `_delete_or_postpone` for these pairs of a part and a result id, and return all pieces to delete.
+
+    A batch can mix parts, because each chord has its own part, and one COMMIT for each would be wasteful.
+    """
     ids_by_part: dict[str, list[str]] = defaultdict(list)
     for part, result_id in rows:
         ids_by_part[part].append(result_id)
@@ -61,7 +68,7 @@ async def _process_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[t
 async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> list[tuple[str, str]]:
     """Delete or postpone these rows. Return the ids and parts of the pieces to which deleted rows have referred."""
     locked = await tx.fetch(statements.LOCK_DUE, {"ids": ids, "part": part})
-    # Only after the lock, because a member's value commits together with its place in the chord.
+    # Check this only after the lock, because a member's value commits together with its entry in the chord.
     needed = await _find_needed(tx, ids, part)
     writes: list[BoundStatement] = []
     pieces = []
@@ -83,6 +90,7 @@ async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> lis
 
 
 def _is_outcome(part: str) -> bool:
+    """Whether the row with this part holds a task's state, or a chord's copy of it."""
     return part == TASK_PART or part.startswith(CHORD_COPY_PREFIX)
 
 

@@ -1,4 +1,8 @@
-"""Ask Orbit which events it can still deliver. Whatever removes stored events must know this."""
+"""Ask Orbit which events it can still deliver.
+
+The inbox recognises a repeated delivery by the stored event. So pruning must not delete an event that can still arrive
+again. The *horizon* is this boundary.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +26,9 @@ CLOCK_MARGIN: Final = timedelta(hours=1)
 class Horizon(NamedTuple):
     """What Orbit can still deliver to any subscription of the queue.
 
-    `pending` is the time of the oldest PENDING delivery. `leased_or_expired` has the events of LEASED deliveries, which a consumer
-    has now, and of EXPIRED ones, which a person can have sent again. `oldest` is the time of the oldest delivery in any
-    state. A time is None if there is no such delivery.
+    `pending` is the time of the oldest PENDING delivery, and `oldest` that of the oldest delivery in any state. Each is
+    None if there is no such delivery. `leased_or_expired` has the event ids of LEASED deliveries, which a consumer is
+    processing now, and of EXPIRED ones, which an operator can have sent again.
     """
 
     pending: datetime | None
@@ -58,10 +62,11 @@ async def read_horizon(client: OrbitClient) -> Horizon:
 
 
 def settled_until(status: RemovalStatus) -> datetime:
-    """Return the time up to which Orbit has removed events and will deliver none, unless its database goes back.
+    """Return the time up to which Orbit has deleted events and will deliver none, unless it is restored from a backup.
 
-    A receiver refuses a delivery of such an age as a duplicate. So the time stays behind a result that waits for a
-    repair, however many later tasks are removed, and behind transactions that Orbit has yet to commit.
+    Retention records this time, and a receiver then refuses any older event as a probable duplicate. So the time must
+    stay before each result that still waits for a fix, however many later tasks are deleted. It must also stay before
+    the transactions that Orbit has yet to commit.
     """
     deliverable = parse_time(status.open_since or status.now, "open_since") - CLOCK_MARGIN
     return min(deliverable, parse_time(status.removed_until or status.now, "removed_until"))

@@ -1,9 +1,11 @@
-"""Remove joins with their members, and the blocked rows of chords that can never run.
+"""Delete old joins with their members, and the blocked outbox rows of chords that can never run.
 
-| a join                          | goes                                                                      |
-| ------------------------------- | ------------------------------------------------------------------------- |
-| of a chord that is not complete | when it is as old as a failed task, and no task leads to it; see `chords` |
-| any other                       | when its task is due, and can neither run nor be retried                  |
+A *join* records that a task waits for other tasks, its *members*: either through `after=`, or as the callback of a
+Celery chord. The waiting task has a blocked row in the outbox until it is released.
+
+- The join of an incomplete chord is deleted when it is older than the retention of failed tasks, and no task can report
+  to it any more. The module `chords` decides that.
+- Any other join is deleted when its waiting task is older than its retention, and can neither run nor be retried.
 
 Rows are locked without waiting, and each is deleted by its whole primary key.
 """
@@ -37,18 +39,19 @@ _log: Final = get_logger(__name__)
 
 
 class JoinCleanup(Cleanup):
-    """Without the tables, there is nothing to remove."""
+    """Deletes the joins of one queue. If their tables are missing, there is nothing to delete."""
 
     async def exist(self) -> bool:
         """Return whether there is any join."""
         return bool(await if_migrated(self._rows.fetch(pruning.SELECT_ANY)))
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
-        """Remove the joins whose tasks need their members no more."""
+        """Delete the joins whose waiting tasks no longer need the members' results."""
         async for page in self._old_joins(JoinState, cutoffs.finished):
             await self._remove([join for join in page if not join.is_open_chord and await self._is_due(join, cutoffs)])
 
     async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
+        """Whether the join can be deleted. Its `row_` fields describe the outbox row of the waiting task."""
         if join.chosen_queue_id not in {None, self._queue_id}:
             return False
         if join.row_state == RowState.DISCARDED:
@@ -58,11 +61,11 @@ class JoinCleanup(Cleanup):
                 return False
             if not cutoffs.is_due(join.view_state, join.view_at):
                 return False
-        # `receiver prune` deletes the row of a failed task even if a person can still retry that.
+        # `receiver prune` deletes the row of a failed task even if an operator can still retry that.
         return join.view_state == SUCCEEDED or join.key is None or not await can_still_run(self._client, join.key)
 
     async def remove_broken_chords(self, before: datetime) -> None:
-        """Remove the chords that have stood still since this time, and that nobody can repair. It reads the outbox."""
+        """Delete the abandoned chords that have not changed since this time. This reads the whole outbox."""
         async for page in self._old_joins(OPEN_JOIN_STATES, before):
             chords = {
                 IncompleteChord(join.id.removeprefix(CHORD_PREFIX), join.key, join.changed_at): join
@@ -73,7 +76,7 @@ class JoinCleanup(Cleanup):
             await self._remove([chords[chord] for chord in abandoned])
 
     async def remove_rows_without_chords(self, before: datetime) -> None:
-        """Remove the blocked rows from before this time whose chords were removed, or have been sent again."""
+        """Delete the blocked rows from before this time whose chords were deleted, or have been sent again."""
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
             old = [entry for entry in page if entry.created_at < before]
@@ -87,6 +90,7 @@ class JoinCleanup(Cleanup):
                     _log.warning("chords given up", keys=", ".join(entry.key for entry in entries))
 
     async def _old_joins(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
+        """Yield pages of the joins in these states that have not changed since `before`."""
         if not await self.exist():
             return
         fetch = partial(

@@ -1,6 +1,8 @@
-"""Remove the large messages, revocations and control messages that no task can need any more.
+"""Delete the rows of Celery's auxiliary tables that no task can need any more.
 
-An installation works without these tables, so one that is missing or hidden from the account has nothing to remove.
+These are *bodies* (messages that are too large for the outbox, and are stored in parts), revocations, and the commands
+and replies of remote control. An installation works without these tables. So if one is missing or hidden from the
+account, there is nothing to delete.
 
 The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
 together with their entries in the index by time, and then each is deleted by its whole primary key.
@@ -32,20 +34,20 @@ REVOCATION_REACH: Final = timedelta(days=30)
 
 
 class LeftoverCleanup(Cleanup):
-    """Removes the rows that belong to no task any more."""
+    """Deletes the bodies, revocations and control messages that belong to no task any more."""
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
         async for body in self._bodies_between(LONG_AGO, before):
-            # A person's retry has the same reference, but no row in the outbox.
+            # An operator's retry has the same reference, but no row in the outbox.
             if not body.in_outbox and not await can_still_run(self._client, body.key):
                 await self._remove_body(body)
 
     async def start_aging_bodies(self) -> None:
-        """Let a message that was written before its task begin to age, once that task is in the outbox.
+        """Start the retention period of each body that was written before its task, once that task is in the outbox.
 
-        Until then, its time is far ahead; see `receiver.celery.messages.large.with_delayed_pruning`. Call this before rows leave
-        there.
+        Until then, the body has a time far in the future, so that it is not deleted; see
+        `receiver.celery.messages.large`. Call this before any rows are deleted from the outbox.
         """
         async for body in self._bodies_between(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
             if body.in_outbox:
@@ -58,7 +60,10 @@ class LeftoverCleanup(Cleanup):
                 yield body
 
     async def _remove_body(self, body: bodies.OldBody) -> None:
-        """A message can be too large for one transaction. Its first part goes last, because a pass finds it by that."""
+        """Delete a body in batches, because it can be too large for one transaction.
+
+        Its first part is deleted last, because the next pass finds an unfinished deletion by that part.
+        """
         for parts in split_into_batches(
             (part, size) for part, size in await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
         ):
@@ -66,9 +71,10 @@ class LeftoverCleanup(Cleanup):
                 return
 
     async def remove_revocations(self, before: datetime) -> None:
-        """Remove the revocations from before this time, if all tasks that were sent within their reach have ended.
+        """Delete the revocations from before this time that cannot apply to any unfinished task.
 
-        Age alone cannot decide, because a task can wait for years.
+        A revocation can apply to a task that was sent up to `REVOCATION_REACH` after it. Age alone cannot decide,
+        because a task can wait for years.
         """
         queues = [self._queue_id] if await if_migrated(self._outbox.other_queues()) else [self._queue_id, NO_QUEUE]
         rows = await if_migrated(self._rows.fetch(revocations.OLDEST, queues=queues))
@@ -85,7 +91,11 @@ class LeftoverCleanup(Cleanup):
         await self._repeat(partial(_delete_revocations, before, queues))
 
     async def _unfinished_tasks(self) -> AsyncIterator[OutboxEntry]:
-        """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
+        """Yield the outbox rows that have no result yet.
+
+        The states are read in the order in which a row passes through them, so a row that changes meanwhile is not
+        missed.
+        """
         unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
         for pages in (*unsent, self._outbox.pages_without_result()):
             async for page in pages:

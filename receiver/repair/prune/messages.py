@@ -1,7 +1,9 @@
-"""Delete the messages that `first_time` has stored long ago, by the database's clock. This needs no Orbit.
+"""Delete the old rows of `receiver_messages`, in which `first_time` records each message to recognise duplicates.
 
-A batch never waits for a row's lock, so it cannot be part of a deadlock. A row that an open transaction has locked, as
-after a late copy of its message, stays until the next time.
+Their age is measured by the database's clock. This works without Orbit.
+
+A batch never waits for a row's lock, so it cannot be part of a deadlock. An open transaction can have locked a row, for
+example after a late duplicate of its message. Such a row stays until the next pass.
 """
 
 from __future__ import annotations
@@ -35,11 +37,11 @@ class OldMessages:
         self._period = period
 
     async def exist(self) -> bool:
-        """Return whether there is one. This only needs SELECT."""
+        """Return whether there is any old message. This only needs the SELECT privilege."""
         return await self._end_of_page(LONG_AGO, await self._cutoff(), most=1) is not None
 
     async def count(self) -> int:
-        """Return their number. This only needs SELECT."""
+        """Return the number of old messages. This only needs the SELECT privilege."""
         count, after, before = 0, LONG_AGO, await self._cutoff()
         while until := await self._end_of_page(after, before, most=COUNTED_AT_ONCE):
             ((in_page,),) = await self._rows.fetch(old_messages.COUNT, after=after, until=until)
@@ -47,7 +49,7 @@ class OldMessages:
         return count
 
     async def remove(self, commit: Commit) -> int:
-        """Delete those that are not locked, and return their number."""
+        """Delete the old messages that are not locked, and return their number."""
         count, since, before = 0, LONG_AGO, await self._cutoff()
         while times := await run_paced(commit(partial(_delete_batch, since, before))):
             count, since = count + len(times), times[-1]
@@ -57,6 +59,7 @@ class OldMessages:
         return await self._rows.now() - self._period
 
     async def _end_of_page(self, after: datetime, before: datetime, *, most: int) -> datetime | None:
+        """Return the time of the last of the next `most` messages in this period, or None if there are none."""
         rows = await self._rows.fetch(old_messages.END_OF_PAGE, after=after, before=before, most=most)
         end: datetime | None = rows[0][0]
         return end

@@ -1,11 +1,11 @@
-"""Remove the results of old events, or the rows of old tasks, while receivers write to the same tables.
+"""The work of `receiver prune`: strip the results from old events, or delete all rows of old tasks.
 
-Both work in small transactions in the order of the keys, as receivers do. After each, they pause as long as it took, so
-that receivers have at least half of the database's time. If the process dies, what was committed is done, and the next
-run does the rest.
+Receivers can write to the same tables meanwhile. So the work is split into small transactions, which lock rows in the
+order of their keys, as receivers do. Each is followed by a pause as long as it took, which leaves receivers at least
+half of the database's time. If the process dies, what was committed is done, and the next run does the rest.
 
-Every transaction first takes a named lock. It belongs to the connection, so a connection that has it gets it again, and
-another process never works at the same time.
+Every transaction first takes a named MySQL lock, so that two processes never prune at the same time. The lock belongs
+to the connection, so the connection that holds it can take it again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _LOCK: Final = Statement("SELECT GET_LOCK(CONCAT('receiver-prune-', LEFT(SHA2(DA
 
 
 class PruneCounts(NamedTuple):
-    """What was removed, or would be: the number of events and of views, and by how much the texts are shorter."""
+    """How many events and views were pruned, or would be, and by how many bytes the events have shrunk."""
 
     events: int = 0
     saved_bytes: int = 0
@@ -107,6 +107,7 @@ class Pruner:
         return pruned
 
     async def _strip_results(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
+        """Rewrite these events without their results."""
         counts = PruneCounts()
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
@@ -155,13 +156,14 @@ class Pruner:
     async def _old_event_batches(
         self, before: datetime, without: Collection[str], *, whole_tasks: bool
     ) -> AsyncIterator[list[str]]:
-        """Yield the ids of old events, in batches for one transaction each.
+        """Yield the ids of old events, except those in `without`, in batches for one transaction each.
 
-        With `whole_tasks`, also of those without a result.
+        For `whole_tasks`, this includes the events that have no result, and leaves out those that other tasks depend
+        on.
         """
         async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
             sizes = {event_id: size for event_id, size in rows if size is not None and event_id not in without}
-            if whole_tasks:  # the view goes too, and has the whole result even if the event has lost it
+            if whole_tasks:  # the view is deleted too, and has the result even if the event was stripped
                 events = await describe_events(self._rows, list(sizes), has_quarantine=self._has_quarantine)
                 sizes |= {event.event_id: event.size for event in events}
                 for event in await self._dependencies.needed_events(events):
@@ -171,6 +173,8 @@ class Pruner:
             self._progress(len(rows))
 
     async def _run_locked(self, work: Callable[[Transaction], Awaitable[PruneCounts]], *, dry_run: bool) -> PruneCounts:
+        """Run `work` in a transaction that holds the named lock, and then pause."""
+
         async def locked(tx: Transaction) -> PruneCounts:
             if await tx.fetch(_LOCK) != [(1,)]:
                 raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")

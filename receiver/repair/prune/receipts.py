@@ -1,13 +1,21 @@
-"""Remove the receipts of `once` when no run of their history can run again or be retried.
+"""Delete the receipts of `once` when no task that could read them can run again.
 
-While a history has receipts, its runs keep their outbox rows and their views; see `keys_with_receipts`. So these rows
-list its runs, also those that Orbit has yet to get or has lost, and a key is never free before its receipts are gone.
+A *receipt* records that a step of a task has committed, so that a retry skips that step. Receipts belong to a
+*history*: a task together with all its retries, each of which is a *run*. A history is named by the key of its first
+task. An operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A
+*writer* is a run that has written receipts.
 
-| a run                     | is over                                                                             |
-| ------------------------- | ----------------------------------------------------------------------------------- |
-| is not submitted          | never, unless it was discarded as long ago as failed tasks stay                     |
-| has a stored result       | when that is old enough, and Orbit has nothing but successes under its key          |
-| has no stored result      | when it is as old as a failed task, and Orbit has removed it rather than lost it    |
+While a history has receipts, pruning keeps the outbox rows and the views of its runs; see `keys_with_receipts`. So
+these rows list all its runs, including those that Orbit has yet to get or has lost. And a key cannot be used for a new
+task before its receipts are deleted.
+
+The receipts are deleted when all runs of the history are finished:
+
+| a run that           | counts as finished                                                                       |
+| -------------------- | ---------------------------------------------------------------------------------------- |
+| is not submitted     | only if it was discarded, and that is older than the retention of failed tasks           |
+| has a stored result  | when that is older than the retention, and Orbit has nothing but successes under its key |
+| has no stored result | after the retention of failed tasks, if Orbit has deleted it rather than lost it         |
 """
 
 from __future__ import annotations
@@ -42,11 +50,11 @@ if TYPE_CHECKING:
     from receiver.repair.prune.removal import Cutoffs
 
 RELAYED_WITHIN: Final = timedelta(minutes=1)
-"""A successor is usually submitted this soon after the end of the run before it."""
+"""A successor is usually submitted to Orbit this soon after the run before it has finished."""
 
 
 class _Run(NamedTuple):
-    """A task of a history. `state` is that of its outbox row, and `seen_at` a time at which it was under way."""
+    """A task of a history. `state` is that of its outbox row, and `seen_at` a time at which it was not yet finished."""
 
     key: str
     task_id: str
@@ -60,7 +68,10 @@ def may_write_receipts() -> bool:
 
 
 async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str, str]:
-    """Map those of these keys whose histories have receipts to the histories. Raises NotCommitted. Safe to cancel."""
+    """Map each of these keys whose history has receipts to the first key of that history.
+
+    Raises NotCommitted. Safe to cancel.
+    """
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
     history_of = {key: key for key in keys} | await histories.find_lineages(rows, list(filter(is_derived, keys)))
@@ -69,7 +80,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
 
 
 class ReceiptCleanup(Cleanup):
-    """One pass, which comes before any outbox rows or views are removed."""
+    """One pass over the receipts. It must run before any outbox rows or views are deleted."""
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit, cutoffs: Cutoffs) -> None:
         super().__init__(client, lane, commit)
@@ -87,7 +98,7 @@ class ReceiptCleanup(Cleanup):
         return False
 
     async def remove(self) -> None:
-        """Remove the receipts of the histories that are over. A table that is missing or hidden has none."""
+        """Delete the receipts of the finished histories. A table that is missing or hidden has none."""
         before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
@@ -100,10 +111,11 @@ class ReceiptCleanup(Cleanup):
                     await run_paced(self._commit(partial(execute_each, statement=histories.DELETE, rows=batch)))
 
     async def _finished_writers(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
-        """Return the writers whose whole histories are over.
+        """Return the writers in whose histories all runs are finished.
 
-        A live history nearly always has an old or unsent row that is not over. The newer rows are many, so they are
-        only searched, with `thorough`, if the last run that was found may have a successor.
+        An unfinished history nearly always has an old or unsent outbox row that shows this, so only those rows are read
+        at first. The newer rows are many. They are only searched, with `thorough`, if the last run that was found may
+        have a successor.
         """
         runs_of = await self._runs_of(writers, thorough=thorough)
         outcomes = await self._outcomes_of(run for writer_runs in runs_of.values() for run in writer_runs)
@@ -120,7 +132,10 @@ class ReceiptCleanup(Cleanup):
         return finished + (await self._finished_writers(in_doubt, thorough=True) if in_doubt else [])
 
     async def _runs_of(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> dict[ReceiptWriter, list[_Run]]:
-        """A writer counts by itself too, because a schedule's task and an operator's retry have no outbox row."""
+        """Return the runs in the history of each writer.
+
+        They include the writer itself, because a scheduled task and an operator's retry have no outbox row.
+        """
         has_celery = any(writer.is_celery for writer in writers)
         successors = await self._successors_by_history(thorough=thorough) if has_celery else {}
         task_keys = {writer.task_key for writer in writers}
@@ -136,7 +151,11 @@ class ReceiptCleanup(Cleanup):
         }
 
     async def _successors_by_history(self, *, thorough: bool) -> dict[str, set[str]]:
-        """One search serves the whole pass. A successor that is sent meanwhile follows a run that is not over."""
+        """Map the first key of each history with receipts to the keys of its successors.
+
+        The answer is cached for the whole pass. That is safe, because a successor that is sent meanwhile follows a run
+        that does not count as finished.
+        """
         if thorough not in self._successors:
             successors: dict[str, set[str]] = defaultdict(set)
             async for keys in self._derived_keys(thorough=thorough):
@@ -147,6 +166,7 @@ class ReceiptCleanup(Cleanup):
         return self._successors[thorough]
 
     async def _derived_keys(self, *, thorough: bool) -> AsyncIterator[list[str]]:
+        """Yield pages of the derived keys in the outbox: all with `thorough`, or else those of old or unsent rows."""
         if thorough:
             async for rows in self._rows.pages(histories.KEYS_LIKE, PAGE_SIZE, pattern=f"{DERIVED_PREFIX}%"):
                 yield [key for (key,) in rows]
@@ -158,7 +178,7 @@ class ReceiptCleanup(Cleanup):
                 yield [row.key for row in page if is_derived(row.key)]
 
     async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
-        """If several names of the receiver have stored a task's result, the latest counts."""
+        """Return the stored outcomes by task id. If several names of the receiver have one, the latest counts."""
         names, outcomes = await self._outbox.receiver_names(), {}
         for task_ids in split_into_batches((task_id, 0) for task_id in {run.task_id for run in runs}):
             for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
@@ -166,7 +186,10 @@ class ReceiptCleanup(Cleanup):
         return outcomes
 
     async def _events_in_orbit(self, event_ids: list[str]) -> set[str]:
-        """Unlike a search by key, this takes one request for many tasks, and also finds those of other applications."""
+        """Return those of the events that Orbit still has.
+
+        Unlike a search by key, this takes one request for many tasks, and also finds those of other applications.
+        """
         in_orbit: set[str] = set()
         for subscription in (await self._client.list_subscriptions()).subscriptions:
             in_orbit |= await events_in_orbit(self._client, subscription.subscription_id, event_ids)
@@ -181,6 +204,7 @@ class ReceiptCleanup(Cleanup):
         return True
 
     async def _is_finished(self, run: _Run, outcome: view_sql.Outcome | None, in_orbit: set[str]) -> bool:
+        """Apply the table in the module's docstring to one run."""
         if run.state != RowState.SUBMITTED:
             return run.state == RowState.DISCARDED and run.seen_at < self._cutoffs.failed
         if outcome is None:
@@ -192,7 +216,10 @@ class ReceiptCleanup(Cleanup):
         return (has_succeeded and not is_in_orbit) or not await can_still_run(self._client, run.key)
 
     async def _is_removed_without_result(self, run: _Run) -> bool:
-        """A result that waits in Orbit or in the quarantine can hold a successor, even if it is a success."""
+        """Whether Orbit's retention has deleted the task, and its result does not wait in the quarantine.
+
+        A result that still waits, in Orbit or in the quarantine, can lead to a successor, even if it is a success.
+        """
         if (await self._client.find_tasks(run.key)).tasks:
             return False
         if await self._removed_until() < run.seen_at:
@@ -202,7 +229,10 @@ class ReceiptCleanup(Cleanup):
         )
 
     async def _removed_until(self) -> datetime:
-        """Any subscription tells it. `get_removal` would need a permission that `receiver prune` does not have."""
+        """Return the time up to which Orbit's retention has deleted tasks.
+
+        Any subscription reports it. `get_removal` would need a permission that `receiver prune` does not have.
+        """
         for subscription in (await self._client.list_subscriptions()).subscriptions:
             if until := await PermanentLosses(
                 self._client, self._rows.lane, {}, subscription.subscription_id

@@ -1,8 +1,9 @@
-"""Decide which rows of old tasks can go together, so that the others still fit each other. No I/O.
+"""Decide which rows of old tasks can be deleted together, so that the remaining rows stay consistent. No I/O.
 
-`receiver verify` compares each view with its events and counts them. So at every moment, a view must have its last
-event and the right count. An older event goes first, and the view then counts one less. The last event goes together
-with the view.
+The inbox has the events of each task. The task's *view* is a row with its latest state, the id of its last event, and
+the number of events that were applied to it. `receiver verify` compares the two tables, so at every moment, a view must
+have its last event and the right count. An older event is therefore deleted first, and the count is reduced by one. The
+last event is deleted together with the view.
 """
 
 from __future__ import annotations
@@ -15,24 +16,30 @@ if TYPE_CHECKING:
 
 BATCH_SIZE: Final = 100
 BATCH_BYTES: Final = 1024 * 1024
-"""A transaction prunes at most BATCH things and BATCH_BYTES of text. A larger one gets a transaction of its own."""
+"""A transaction prunes at most BATCH_SIZE items and BATCH_BYTES of text. A larger item gets its own transaction."""
 
 T = TypeVar("T")
 
 
 class Cutoffs(NamedTuple):
-    """Retention removes what has not changed since these times, by the clock of the receiver's database."""
+    """Retention deletes what has not changed since these times, by the clock of the receiver's database.
+
+    `failed` applies to tasks that have failed or need a review, and `finished` to all others.
+    """
 
     finished: datetime
     failed: datetime
 
     def is_due(self, state: str, updated_at: datetime) -> bool:
-        """Return whether the task of such a view can go once Orbit has removed it. Orbit keeps an open review."""
+        """Whether a task whose view has this state and time can be deleted, once Orbit has deleted it.
+
+        A task that still waits for a review is safe, because Orbit keeps it.
+        """
         return updated_at < (self.failed if state in {"FAILED", "NEEDS_REVIEW"} else self.finished)
 
 
 class OldEvent(NamedTuple):
-    """An event that was stored long enough ago."""
+    """An event that is old enough to be deleted. `applied` is false if it was stale, and so did not change the view."""
 
     event_id: str
     task_id: str
@@ -40,7 +47,7 @@ class OldEvent(NamedTuple):
 
 
 class OldView(NamedTuple):
-    """The view of a task. `old` tells whether it has not changed for long enough."""
+    """The view of a task. `old` is true if it has not changed since the cutoff."""
 
     last_event_id: str
     applied_events: int
@@ -48,7 +55,7 @@ class OldView(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """The rows to delete, and the new counts of views that stay."""
+    """The ids of the events and the task ids of the views to delete, and the new counts of the views that stay."""
 
     events: list[str]
     views: list[str]
@@ -56,7 +63,7 @@ class Removal(NamedTuple):
 
 
 def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
-    """Divide things, each given with its size, into the lists for one transaction each."""
+    """Split pairs of an item and its size in bytes into lists of items, one list for each transaction."""
     batch: list[T] = []
     batch_bytes = 0
     for item, item_bytes in sizes:
@@ -70,7 +77,10 @@ def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
 
 
 def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
-    """Return the tasks in their order, but each after those that it repeats, directly or not."""
+    """Return the tasks in their given order, except that each retry comes after the tasks that it repeats.
+
+    `retry_of` maps a retry to its original. An original is in the result even if it is not in `task_ids`.
+    """
     ordered: dict[str, None] = {}
     for task_id in task_ids:
         ancestry = [task_id]
@@ -81,7 +91,10 @@ def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -
 
 
 def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_of: Mapping[str, str]) -> set[str]:
-    """Add the retries of the tasks that stay, so that none outlasts its retry. `task_ids` are `sort_originals_first`."""
+    """Add the retries of the tasks that stay, so that no retry is deleted before its original.
+
+    `task_ids` must be in the order of `sort_originals_first`.
+    """
     with_retries = set(staying)
     for task_id in task_ids:
         if retry_of.get(task_id) in with_retries:

@@ -1,4 +1,8 @@
-"""What retention needs from the database and from Orbit. `receiver work` and `receiver doctor` check it."""
+"""Check that the database and Orbit allow retention, the periodic deletion of old tasks.
+
+It needs certain tables, indexes, privileges and permissions. `receiver work` checks them at its start, and `receiver
+doctor` reports them.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ async def find_unmet_requirements(client: OrbitClient, lane: Lane) -> list[Unmet
 
 
 async def check_requirements(client: OrbitClient, lane: Lane) -> None:
-    """Raise SettingsError if anything is missing, and otherwise the errors of `find_unmet_requirements`. Safe to cancel."""
+    """Raise SettingsError if anything is missing. Also raises what `find_unmet_requirements` does. Safe to cancel."""
     if unmet := await find_unmet_requirements(client, lane):
         problems = ". ".join(f"{requirement.what}; {requirement.todo}" for requirement in unmet)
         raise SettingsError(RETENTION_VARIABLE, f"cannot be applied: {problems}. To keep all tasks, set it to off")
@@ -77,14 +81,17 @@ async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
 
 
 async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> str:
-    """Return how the account gets these privileges. Raises NotCommitted. Safe to cancel."""
+    """Return the advice that shows how to grant these privileges. Raises NotCommitted. Safe to cancel."""
     ((database, account),) = await RowReader(lane, {}, state.CALL_TIMEOUT_S).fetch(_ACCOUNT)
     database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
     return f"as an administrator, run: GRANT {privileges} ON {database}.* TO {user}@{host}"
 
 
 async def _try_delete(lane: Lane, table: str) -> int | None:
-    """Try to delete no row. Unlike a list of grants, this also covers roles and wildcards."""
+    """Run a DELETE that matches no row. Return MySQL's error number if the table is missing or denied, or else None.
+
+    Unlike reading the list of grants, this also covers roles and wildcards.
+    """
     try:
         await lane.run(partial(Transaction.execute, statement=delete_nothing(table)), budget_s=state.CALL_TIMEOUT_S)
     except NotCommitted as error:

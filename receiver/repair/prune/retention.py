@@ -1,11 +1,11 @@
-"""Remove old tasks from Orbit and from the receiver's tables, again and again, while a worker runs.
+"""A worker's background job that periodically deletes old tasks from Orbit and from the receiver's tables.
 
-Orbit goes first, and the receiver's rows follow once Orbit no longer has the task. Until then, they are needed to
-recognise a delivery or a replay as a duplicate. Each step is a small transaction that can be repeated, so any number of
-workers can do this at once, and the next pass finishes an interrupted one.
+Each pass deletes in Orbit first. The receiver's rows follow once Orbit no longer has the task, because until then they
+are needed to recognise a delivery or a replay as a duplicate. Each deletion is a small transaction that can be
+repeated. So any number of workers can run this job at once, and the next pass finishes an interrupted one.
 
-Celery's results expire by Celery's own setting, so they are also removed without a retention. The messages of
-`first_time` have their own period too.
+The job also deletes two things that have periods of their own, even if no retention is set: the expired rows of
+Celery's result backend, and the messages that `first_time` has recorded.
 """
 
 from __future__ import annotations
@@ -55,8 +55,11 @@ PASS_INTERVAL: Final = timedelta(minutes=5)
 FIRST_PASS_WITHIN_S: Final = 5.0
 """The first pass comes soon, so that frequent restarts do not prevent it."""
 THOROUGH_EVERY_S: Final = 3600.0
-"""Only a thorough pass looks at events that have waited for long, and at rows of the outbox without a result, because
-Orbit must be asked for each of them. Nor does another pass search the outbox for the tasks of broken chords."""
+"""The time between thorough passes, which also do the expensive work.
+
+They check the events that have waited for long and the outbox rows without a result, for each of which Orbit must be
+asked. They also search the outbox for the tasks of incomplete chords.
+"""
 
 T = TypeVar("T")
 
@@ -64,7 +67,7 @@ _log: Final = get_logger(__name__)
 
 
 async def _run_and_explain_failure(work: Awaitable[None]) -> str | None:
-    """Await a pass, and return why it has failed, or None."""
+    """Await `work`. Return None if it succeeds, or else the reason for its failure, in a form that is safe to log."""
     try:
         await work
     except (DatabaseError, OrbitError, RepairRefused) as error:
@@ -75,7 +78,11 @@ async def _run_and_explain_failure(work: Awaitable[None]) -> str | None:
 
 
 class RetentionJob:
-    """Applies a retention. `check_fence` raises while a backup is being loaded."""
+    """Deletes old data periodically.
+
+    `check_fence` raises while a backup is being restored, so that nothing is deleted then; see
+    `receiver.restore.fence`. `earlier_names` are former names of the receiver, whose rows are deleted too.
+    """
 
     def __init__(
         self,
@@ -186,7 +193,10 @@ class RetentionJob:
             raise RepairRefused(f"the account lacks DELETE on receiver_receipts; {await advice_to_grant(self._lanes)}")
 
     async def _remove_receipts(self, cutoffs: Cutoffs) -> bool:
-        """Return False if some are due and the account may not delete them. Tasks without receipts can still go."""
+        """Delete the old receipts of `once`. Return False if some are due, but the account may not delete them.
+
+        The pass then goes on, because tasks without receipts can still be deleted.
+        """
         receipts = ReceiptCleanup(self._client, self._lanes, self._commit, cutoffs)
         # Any key could have receipts. If it were freed, the next task with that key would skip its steps.
         if may_write_receipts() and await receipts.is_table_hidden():
@@ -201,7 +211,11 @@ class RetentionJob:
         return True
 
     async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
-        """Orbit also keeps the failures that hold other tasks, so that a person can retry them, if there is room."""
+        """Return the keys of the tasks that Orbit must not delete, however old they are.
+
+        The keys in doubt come first. As far as the request has room, the failed tasks that block other tasks follow, so
+        that an operator can still retry them.
+        """
         in_doubt = await self._keys_in_doubt(cutoffs)
         room = KEEP_MAX - len(in_doubt)
         blocking = await Dependencies(self._lanes, self._queue_id).find_blocking_failures(room + 1)
@@ -213,8 +227,8 @@ class RetentionJob:
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.
 
-        A relay may have submitted such a row, and died before it could record that. The row is then submitted again,
-        and its task would run twice if Orbit had forgotten the key.
+        The relay, which submits outbox rows to Orbit, may have submitted such a row and died before it could record
+        that. The row is then submitted again, and its task would run twice if Orbit had forgotten the key.
         """
         rows = await self._rows.fetch(outbox.WAITING_KEYS, before=cutoffs.finished, most=KEEP_MAX + 1)
         if len(rows) > KEEP_MAX:

@@ -1,4 +1,10 @@
-"""One pass of retention over the receiver's tables. It removes the rows of old tasks that Orbit no longer has."""
+"""One pass of retention over the receiver's tables, which deletes the rows of old tasks that Orbit no longer has.
+
+`RetentionJob` runs it after it has had Orbit delete its own old tasks. A task can have events in the inbox, a view with
+its latest state, a row in the outbox, and entries in the quarantine (the dead-letter table). A task is *due* when it is
+older than its retention, which is longer for failed tasks. A due task must still wait while Orbit has its events, or
+while another task depends on it.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +50,16 @@ PAGE_SIZE: Final = 500
 OVERLAP: Final = timedelta(minutes=1)
 """A row gets its time before its COMMIT, so the next pass begins this much before the end of the last."""
 LOOK_BACK: Final = timedelta(hours=1)
-"""What has been due for longer than this, and still waits, is only read again by a thorough pass."""
+"""An event that has been due for longer than this, and still waits, is only read again by a thorough pass."""
 
 _POSITION_NAME: Final = "retention_position"
+"""The name in `receiver_state` of the time at which the next pass continues to read the inbox."""
 _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
-"""The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
+"""Orbit's answers to a discard that are expected here.
+
+The delivery is leased or acknowledged; or the event came from a replay, and has no delivery; or the credential may not
+discard, so an operator must do it.
+"""
 
 T = TypeVar("T")
 
@@ -58,7 +69,7 @@ async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
 
 
 class Sweep(Cleanup):
-    """One pass. `views` counts the tasks that it has removed."""
+    """One pass. `removed_views` counts the deleted views, of which each task has one."""
 
     def __init__(
         self, client: OrbitClient, lanes: LanePool, commit: Commit, settings: ConsumeSettings, cutoffs: Cutoffs
@@ -74,11 +85,12 @@ class Sweep(Cleanup):
         self.removed_views = 0
 
     async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
-        """Remove the events, views and outbox rows of old tasks that are stored under this name of the receiver.
+        """Delete the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
-        Before the cutoff of failed tasks, little stays, so each pass reads all of that. After it, all failed tasks
-        stay, so the pass continues at a stored position. That can be weeks behind, because the earlier runs of a failed
-        task wait for as long as it does.
+        Few events remain from before the cutoff for failed tasks, so each pass reads all of those. After that cutoff,
+        the events of all failed tasks remain, so the pass continues at a stored position instead. This position can be
+        weeks behind, because the earlier runs of a failed task are kept for as long as that task is. If it is far
+        behind, only a `thorough` pass starts there, and the others only read the events that have recently become due.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -97,7 +109,7 @@ class Sweep(Cleanup):
         await self._commit(partial(state.write, scope=scope, name=_POSITION_NAME, value=reached))
 
     async def _remove_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
-        """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
+        """Delete what was stored in this period. Return the time of the first event that is due, but must wait."""
         rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
         first_waiting_at: datetime | None = None
         fetch = partial(rows.fetch, event_sql.OLD_EVENTS, before=before, most=PAGE_SIZE)
@@ -106,13 +118,13 @@ class Sweep(Cleanup):
             waiting = await run_paced(self._remove_due_tasks(rows, page))
             if waiting and first_waiting_at is None:
                 first_waiting_at = waiting[0].accepted_at
-            # Orbit keeps everything, as for a paused subscription, so asking for the later events would be in vain.
+            # Orbit has kept the whole page, as it does for a paused subscription, so it has the later events too.
             if len(waiting) == PAGE_SIZE and page[-1].accepted_at > await self._removed_until():
                 break
         return first_waiting_at
 
     async def _remove_due_tasks(self, rows: RowReader, page: Sequence[OldEvent]) -> list[OldEvent]:
-        """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
+        """Delete the tasks of these events if they are due. Return the events that are due, but must wait."""
         task_of_event = {event.event_id: event.task_id.decode(errors="replace") for event in page}
         view_rows = await rows.fetch(view_sql.STATES, task_ids=sorted(set(task_of_event.values())))
         views = [view_sql.ViewState._make(row) for row in view_rows]
@@ -133,9 +145,9 @@ class Sweep(Cleanup):
         return [event for event in waiting if task_of_event[event.event_id] not in in_review]
 
     async def _with_originals(self, rows: RowReader, event_ids: list[str]) -> dict[str, list[tasks.EventInfo]]:
-        """Return these events by task, and those of the tasks that they repeat, if Orbit has removed them too.
+        """Group these events by task. For each retry, add the events of its original if Orbit has deleted that too.
 
-        So a failure or a review goes with its retry, although it would not be due by itself.
+        So a task that has failed or needed a review is deleted with its retry, although it would not be due by itself.
         """
         events_by_task: dict[str, list[tasks.EventInfo]] = defaultdict(list)
         while events := await tasks.describe_events(rows, event_ids, has_quarantine=True):
@@ -151,7 +163,7 @@ class Sweep(Cleanup):
     async def _remove_task_batches(
         self, rows: RowReader, events_by_task: Mapping[str, Sequence[tasks.EventInfo]]
     ) -> set[str]:
-        """Remove these tasks, given with their events, each before its retries. Return those that are left."""
+        """Delete these tasks in batches, each before its retries. Return the ids of the tasks that had to stay."""
         retry_of = {
             task_id: event.retry_of
             for task_id, task_events in events_by_task.items()
@@ -190,7 +202,7 @@ class Sweep(Cleanup):
         retry_of: Mapping[str, str],
         tx: Transaction,
     ) -> tuple[int, set[str]]:
-        """Return the number of removed views, and the tasks that stay."""
+        """Delete one batch in `tx`. Return the number of deleted views, and the ids of the tasks that stay."""
         locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
         # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
@@ -203,7 +215,10 @@ class Sweep(Cleanup):
         return len(removal.views), staying
 
     async def remove_from_quarantine(self, name: str) -> None:
-        """Remove discarded events with their outbox rows. They count as failed, whatever state they have in Orbit."""
+        """Delete old discarded events with their outbox rows.
+
+        They have the retention of failed tasks, whatever state their tasks have in Orbit.
+        """
         scope = {**self._scope, "consumer_name": name}
         async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH_SIZE):
             in_orbit = await self._events_in_orbit([entry.event_id for entry in page if entry.event_id])
@@ -221,7 +236,10 @@ class Sweep(Cleanup):
                     await self._discard_in_orbit(entry.delivery_id)
 
     async def _discard_in_orbit(self, delivery_id: str) -> None:
-        """Finish a discard that only the quarantine has, because its worker has stopped. It would stay for ever."""
+        """Finish a discard that only the quarantine has recorded, because a worker stopped before it told Orbit.
+
+        Otherwise, Orbit would keep the delivery for ever.
+        """
         try:
             await self._client.discard_delivery(delivery_id)
         except HTTPError as error:
@@ -241,16 +259,17 @@ class Sweep(Cleanup):
         await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in outbox_rows.busy])
 
     async def remove_discarded_from_outbox(self) -> None:
-        """Remove the outbox rows that a person has discarded. They count as failed."""
+        """Delete the outbox rows that an operator has discarded. They have the retention of failed tasks."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(RowState.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
             for entries in await split_outbox_entries(self._rows, await self._dependencies.removable_entries(page)):
                 await run_paced(self._commit(partial(remove_entries, entries)))
 
     async def remove_unanswered_from_outbox(self) -> None:
-        """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit.
+        """Delete the outbox rows of tasks that Orbit has deleted, but whose results were never stored.
 
-        Such a row also goes if a task waits for it. That task would wait in silence, whereas a missing key is reported.
+        That happens after a discard in Orbit. Such a row is deleted even if another task waits for it. That task would
+        otherwise wait unnoticed, whereas a missing key is reported.
         """
         async for page in self._outbox.pages_without_result(before=self._cutoffs.failed):
             removed = await find_removed_tasks(self._client, page, self._permanent_losses.removed_until)
@@ -263,11 +282,14 @@ class Sweep(Cleanup):
         return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 
     async def _commit_removal(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run `remove` in a transaction that also notes how far retention has come, so that no check reports a loss."""
+        """Run `remove` in a transaction that also records how far retention has come.
+
+        Without that record, the check for lost events would report the deleted ones.
+        """
         if not self._losses_recorded:  # afterwards, lost events could not be told from removed ones
             await self._permanent_losses.record()
             self._losses_recorded = True
-        # Only now, after Orbit was asked for the events, because other workers have it remove more meanwhile.
+        # Read this only after Orbit was asked for the events, because other workers have it delete more meanwhile.
         status = await self._client.get_removal(self._queue_id)
 
         async def work(tx: Transaction) -> T:

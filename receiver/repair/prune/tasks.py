@@ -1,4 +1,8 @@
-"""Remove the rows of old tasks from the inbox and the views, in the caller's transaction."""
+"""Lock and delete the events and views of old tasks, in the caller's transaction.
+
+The inbox has the events of each task, and its view is a row with its latest state. `receiver prune --tasks` and
+retention first call `describe_events` to form batches. For each batch, they call `lock_removable` and `delete_rows`.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,8 @@ if TYPE_CHECKING:
 
 
 class _EventFields(msgspec.Struct):
+    """The members of a stored event's JSON that pruning needs."""
+
     task_id: str
     occurred_at: str
     key: str | None = None
@@ -32,7 +38,11 @@ _event_decoder: Final = msgspec.json.Decoder(_EventFields)
 
 
 class EventInfo(NamedTuple):
-    """A stored event. `size` has the bytes that go with it: its own, and those of its view and in the quarantine."""
+    """What pruning knows about a stored event.
+
+    `resubmitted_key` is the key of an earlier task that this one replaces. `size` counts all bytes that are deleted
+    with the event: its own, those of its view, and those of its copies in the quarantine.
+    """
 
     event_id: str
     task_id: str
@@ -48,7 +58,11 @@ class EventInfo(NamedTuple):
 
 
 class LockedRemoval(NamedTuple):
-    """The rows that can go, with the `occurred_at` of the newest event among them, and the keys of the views' tasks."""
+    """The locked rows that can be deleted.
+
+    `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose views are among
+    them, and `task_of_event` maps event ids to task ids.
+    """
 
     removal: Removal
     newest: datetime | None
@@ -56,7 +70,7 @@ class LockedRemoval(NamedTuple):
     task_of_event: dict[str, str]
 
     def without(self, task_ids: Collection[str]) -> Removal:
-        """Return the rows that can go if these tasks stay."""
+        """Return the rows that can be deleted if these tasks stay."""
         return Removal(
             events=[event_id for event_id in self.removal.events if self.task_of_event[event_id] not in task_ids],
             views=[task_id for task_id in self.removal.views if task_id not in task_ids],
@@ -65,7 +79,7 @@ class LockedRemoval(NamedTuple):
 
 
 async def describe_events(rows: RowReader, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
-    """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
+    """Describe those of these events that are stored. Raises NotCommitted. Safe to cancel."""
     events = [
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
@@ -84,8 +98,9 @@ async def lock_removable(
 ) -> LockedRemoval:
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
-    A task stays while a refused event of it waits for a person, who must compare that event with the stored ones. It
-    also stays until the next pass if somebody else has locked its rows.
+    A task stays while the quarantine (the dead-letter table) has an open entry about it, because an operator must
+    compare the refused event with the stored ones. It also stays until the next pass if another transaction has locked
+    its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
     contested = {refused_id for row in refused for refused_id in row[2:]}
@@ -115,8 +130,8 @@ async def lock_removable(
 async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
     """Delete what `lock_removable` has found.
 
-    If a refused event was stored later, its row in the quarantine goes too. Otherwise, the event would seem to wait
-    again, and could be stored twice.
+    If a refused event was stored later, its row in the quarantine is deleted too. Otherwise, that row would seem to be
+    open again, and the event could be stored twice.
     """
     for task_id, count in removal.counts.items():
         await tx.execute(view_sql.SET_COUNT, {**scope, "task_id": task_id, "applied_events": count})

@@ -1,8 +1,11 @@
-"""An index of the inbox by subject, which MySQL's table lacks. It is a temporary SQLite file, to save memory.
+"""A temporary index of the inbox that tells `receiver reprocess` in which order to process the events.
 
-The subject of an event is its key, which a task shares with its manual retries. Without a key, it is the task. An event
-is due if it was stored before the run began. Subjects are processed in the order in which their last due events were
-stored. A subject's turn is its sort key in this order.
+All events about one *subject* are processed together. An event's subject is its task's key, which a task shares with
+its manual retries. Without a key, it is the task itself. MySQL's table has no index for this, so one is built in a
+temporary SQLite file, which needs little memory.
+
+An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
+events were stored. A subject's *turn* is the text by which it sorts in this order.
 """
 
 from __future__ import annotations
@@ -54,9 +57,10 @@ class SubjectIndex:
         )
 
     def arrange(self, *, by_time: bool) -> None:
-        """Give a turn to each subject with a due event.
+        """Give a turn to each subject with a due event. Call this once, after the inbox was added.
 
-        Without `by_time`, turns are in the order of the subjects' names, which a run that 0.2.0 has begun must keep.
+        Without `by_time`, the subjects are sorted by name instead. Release 0.2.0 did that, and a run that it has begun
+        must keep its order.
         """
         self._db.execute(
             "INSERT INTO turns SELECT CASE WHEN ? THEN MAX(due) || ' ' ELSE '' END || subject, subject FROM events"
@@ -75,9 +79,9 @@ class SubjectIndex:
         return int(self._db.execute(query, (after,)).fetchone()[0])
 
     def batch(self, after: str, max_subjects: int, characters_left: int) -> dict[str, dict[str, bool]]:
-        """Return the turns after `after`, each with the ids of its events and whether they are due.
+        """Return the turns after `after`. Each has a dict that maps the ids of its events to whether they are due.
 
-        The batch ends after `subjects` turns, or when the texts of its events reach `size`.
+        The batch ends after `max_subjects` turns, or when the texts of its events have used up `characters_left`.
         """
         query = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
         batch = {}

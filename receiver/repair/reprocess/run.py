@@ -1,11 +1,13 @@
-"""The transactions of a run of `receiver reprocess`.
+"""The transactions of `receiver reprocess`, which calls a user's function for the events that are already stored.
 
-Each transaction locks the run's position, calls the function for the next subjects (see `index`), and moves the
-position. So the next transaction also settles an unconfirmed COMMIT, and processes with the same run take turns.
+Events are grouped by *subject*, which is a task together with its manual retries; see the module `index`. Each
+transaction locks the run's stored position, calls the function for the next subjects, and moves the position. So after
+an unconfirmed COMMIT, the next transaction simply continues at the right place, and several processes can share a run.
 
-All events of a subject are in one transaction, so nobody sees an old result. After the calls, the user's rows are
-locked. A live receiver either writes them after our COMMIT, or has committed already. Then its event is in the inbox,
-and the transaction is rolled back and repeated with that event.
+All events of a subject are processed in one transaction, so no reader sees the effect of an outdated result. A live
+receiver can store a newer event of the same subject at any time. But after the calls, this transaction holds the locks
+on the user's rows. So the receiver either writes them after our COMMIT, or has committed already. In the second case,
+its event is in the inbox, and our transaction is rolled back and repeated with that event.
 """
 
 from __future__ import annotations
@@ -54,15 +56,18 @@ _READ_TRIES: Final = 30
 _MAX_INSERT_TIME: Final = timedelta(seconds=STORE_TIMEOUT_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
 _OCEANBASE_MARGIN: Final = timedelta(seconds=STORE_TIMEOUT_S + 2)
-"""There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds."""
+"""How much further that query goes back on OceanBase.
+
+There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds.
+"""
 
 
 class _Superseded(Exception):
-    """A receiver has stored another event of a subject. Raised in the transaction, so that the lane rolls it back."""
+    """A receiver has stored another event of a subject. This is raised inside the transaction to roll it back."""
 
 
 class _InboxRow(NamedTuple):
-    """A row of the inbox."""
+    """A row of the inbox. `applied` is false for a stale event, and `pruned` is true if its result was stripped."""
 
     event: Event
     applied: bool
@@ -73,8 +78,9 @@ class _InboxRow(NamedTuple):
 class Position(msgspec.Struct):
     """How far a run is, with the counts of all its processes. This is stored in `receiver_state`.
 
-    `after` is the turn of the last subject that is done. `twice` counts processed events that were stored during the
-    run, so that the receiver's handler has had them too.
+    `after` is the index's sort key for the last subject that is done. `twice` counts the processed events that were
+    stored during the run, so that the receiver's handler has had them too. `by_time` is false for a run that release
+    0.2.0 has begun, which sorted the subjects by name.
     """
 
     begun: datetime
@@ -153,6 +159,7 @@ class ReprocessRun:
         return await self._with_retries(attempt)
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction) -> Position:
+        """Process the next batch of subjects in `tx`, and store the new position. Raises _Superseded."""
         position = await self._lock_position(tx)
         if position.finished:
             return position

@@ -1,8 +1,10 @@
-"""Find out what is wrong with the tables of a receiver, and repair views from the inbox.
+"""`receiver verify` and `receiver rebuild-view`: find inconsistent rows, and rebuild views from the inbox.
 
-rules                       no I/O: what a row of the inbox says about itself and about the view of its task
-reading                     both tables, page by page
-examine                     find problems in the tables
-platform                    find results that the inbox lacks, and submitted tasks that Orbit has lost
-rebuild                     write events of the inbox to views that do not fit them
+The inbox has every stored result event. A task's *view* is a row with its latest state.
+
+rules               checks one row of the inbox against its digest and its task's view (no I/O)
+reading             reads both tables page by page
+examine             finds all inconsistencies between the two tables
+orbit_comparison    finds results that the inbox lacks, and submitted tasks that Orbit has lost
+rebuild             corrects views from the events in the inbox
 """

@@ -1,14 +1,17 @@
-"""Find every row of the two tables that does not fit the others, also while receivers write to them.
+"""Find the inconsistencies between the inbox and the views, even while receivers write to them.
 
-A running receiver causes no findings. An event and its view are committed together, a receiver deletes no rows, and a
-view only goes forward. So what is read later can be newer, but not older:
+The inbox has every stored result event. A task's *view* is a row with its latest state, the id of its last event, and
+the number of events that were applied to it. `receiver verify` reports the faults that are found here.
+
+A running receiver causes no false faults. An event and its view are committed together, storing deletes no rows, and a
+view only moves forward. So what is read later can be newer, but not older:
 
 - A page of events is read first, and then the views of its tasks. These have at least the versions of the events.
 - A view and its last event come from one SELECT, which sees one state of both tables.
 - Events are counted for views that have the same count before and after. So none was applied meanwhile.
 - `receiver prune --tasks` removes an event together with its view. So an event without a view is looked up again.
 
-Only `receiver rebuild-view` and changes by hand can cause a finding that is already repaired.
+Only `receiver rebuild-view` and manual changes can cause a fault to be reported that is already repaired.
 """
 
 from __future__ import annotations
@@ -38,8 +41,7 @@ class CountBalance:
     """Compares counts by key between two tables, in 2 MB of memory: one table adds, and the other subtracts.
 
     The keys share a fixed number of buckets. Adding a key adds its hash to the sum of its bucket. So the sum is 0 if
-    the counts of all keys in the bucket agree. Otherwise, it is 0 only by accident, with a chance of about 1 in 2 **
-    46.
+    the counts of all keys in the bucket agree. Otherwise, it is 0 only by accident, with a chance of about 1 in 2**46.
     """
 
     def __init__(self) -> None:
@@ -63,7 +65,7 @@ class CountBalance:
 async def find_faults(
     reader: TableReader, scope: Scope, *, counted: int = TASKS_PER_RECOUNT
 ) -> AsyncGenerator[list[Fault]]:
-    """Find all problems of one scope. Yield them in lists, one for each set of rows that was read together.
+    """Find all problems of one receiver name and queue. Yield a list for each set of rows that was read together.
 
     Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
     events. Raises NotCommitted.
@@ -90,7 +92,7 @@ async def find_faults(
 
 
 async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None) -> bool:
-    """Whether the two tables fit each other. Raises NotCommitted. Safe to cancel."""
+    """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel."""
     async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as fault_lists:
         async for faults in fault_lists:
             if any(fault.problem is not Problem.TWO_ENDS for fault in faults):
@@ -101,7 +103,7 @@ async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | N
 async def _recheck_suspect_views(
     reader: TableReader, scope: Scope, event_counts: CountBalance, last_events: CountBalance, counted: int
 ) -> AsyncIterator[list[Fault]]:
-    """Check the views that the two balances cast doubt on: is the last event stored, and is the count right?"""
+    """Check each view whose bucket is not balanced: is its last event stored, and is its count right?"""
     pages = reader.view_pages(scope, again=True)
     while True:
         to_recount: dict[str, View] = {}

@@ -1,4 +1,8 @@
-"""Compare the inbox and the outbox with the platform: find what either side has lost."""
+"""`receiver verify --platform`: compare the receiver's tables with Orbit, to find what either side has lost.
+
+Each event that Orbit no longer delivers should be in the inbox. Each view, which is the row with a task's latest state,
+should match Orbit's copy of its event. And Orbit should have each task that the outbox has submitted.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +44,8 @@ async def compare_inbox(
 ) -> AsyncIterator[list[Fault]]:
     """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
-    Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
-    an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.
+    Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
+    so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
     """
     replay_page = await none_if_unsupported(client.list_replay(subscription_id))
     if replay_page is None:
@@ -86,6 +90,7 @@ async def compare_outbox(
 async def _compare_views(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
 ) -> AsyncIterator[list[Fault]]:
+    """Compare each view with Orbit's copy of its last event. Yield the faults page by page."""
     # An earlier subscription may have filled the same tables.
     others = {subscription.subscription_id for subscription in (await client.list_subscriptions()).subscriptions} - {
         subscription_id

@@ -1,4 +1,7 @@
-"""Read both tables page by page in the order of their keys, in a bounded amount of memory.
+"""Read the inbox and the views page by page, in the order of their keys and in a bounded amount of memory.
+
+The inbox has every stored result event, and a task's *view* is a row with its latest state. `receiver verify` and
+`receiver rebuild-view` read them through this module. A *scope* selects the rows of one receiver name and queue.
 
 Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. Of the views,
 only the digests of the results leave the database.
@@ -35,10 +38,10 @@ _TRIES: Final = 5
 
 
 class TableReader:
-    """Reads both tables. With `task_id`, only the rows of this task are returned.
+    """Reads the inbox and the views. With `task_id`, only the rows of this task are returned.
 
-    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase. All methods raise
-    NotCommitted, after a few tries if the failure is temporary. Safe to cancel.
+    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase. All
+    methods raise NotCommitted, after a few tries if the failure is temporary. Safe to cancel.
     """
 
     def __init__(self, dsn: DSN, *, task_id: str | None = None, allowance: Allowance | None = None) -> None:
@@ -66,14 +69,14 @@ class TableReader:
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
     async def open_refusals(self, scope: Scope) -> list[QuarantinedIds]:
-        """Return the events of the quarantine that wait for a person."""
+        """Return the ids of the refused events that wait for an operator in the quarantine (the dead-letter table)."""
         rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
         return [QuarantinedIds(*row) for row in rows or ()]
 
     async def event_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[InboxRow]]:
         """Yield the inbox page by page.
 
-        Events that are stored meanwhile may be missing. With `again`, for a second pass, the rows are not added to
+        Events that are stored meanwhile may be missing. With `again`, for a second pass, the rows are not counted in
         `events_read` and `progress`.
         """
         inbox = self._rows(scope)
@@ -95,7 +98,7 @@ class TableReader:
         return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
     async def view_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
-        """Yield the views page by page. With `again`, the rows are not added to `views_read` and `progress`."""
+        """Yield the views page by page. With `again`, the rows are not counted in `views_read` and `progress`."""
         if self._task_id is not None:
             yield list((await self.views_of(scope, [self._task_id])).values())
             return

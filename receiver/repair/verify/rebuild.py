@@ -1,12 +1,14 @@
-"""Write events of the inbox to views that do not fit them, also while receivers write to the same tables.
+"""`receiver rebuild-view`: correct wrong views from the events in the inbox, even while receivers write to both.
 
-The changes of one page are one transaction. Like that of a receiver, it first locks rows of the inbox and then rows of
-the views, each in the order of their keys, so the two do not deadlock. If a receiver has changed one of the rows since
-they were read, nothing of the page is changed, and the next pass reads them again.
+A *view* is the row with a task's latest state. The corrections for one page of rows are one transaction. Like that of a
+receiver, it first locks rows of the inbox and then rows of the views, each in the order of their keys, so the two do
+not deadlock. If a receiver has changed one of the rows since they were read, nothing of the page is changed, and the
+next pass reads them again.
 
-A view whose last event is not in the inbox is never set back, because the inbox may be what is incomplete. For the same
-reason, a view stays as it is while a conflicting or invalid event of its task waits for a person. An event whose
-handler has failed contradicts nothing that is stored, so it leaves no task out. No row is deleted.
+A view whose last event is not in the inbox is never set back, because it may be the inbox that is incomplete. For the
+same reason, a view stays as it is while a conflicting or invalid event of its task waits for an operator in the
+quarantine. An event whose handler has failed contradicts nothing that is stored, so it causes no task to be skipped. No
+row is deleted.
 """
 
 from __future__ import annotations
@@ -40,11 +42,13 @@ class _RowChanged(Exception):
 async def rebuild_views(
     reader: TableReader, lane: Lane, scope: Scope, *, include_refused: bool = False, dry_run: bool = False
 ) -> tuple[int, int, set[str]]:
-    """Rebuild the views of one scope. Return the numbers of changes and of problems that the inbox cannot repair.
+    """Rebuild the views of one receiver name and queue.
 
-    The third value has the tasks that were left out because of a conflicting or invalid event. With
-    `include_refused`, there are none. A view that needs two changes counts twice. Raises NotCommitted and
-    CommitUnconfirmed. Safe to repeat and to cancel.
+    Return the number of changes, the number of problems that the inbox cannot repair, and the ids of the tasks that
+    were skipped because of a conflicting or invalid event. With `include_refused`, none are skipped. A view that needs
+    two changes counts twice.
+
+    Raises NotCommitted and CommitUnconfirmed. Safe to repeat and to cancel.
     """
     changes = unrepaired = 0
     skipped_tasks: set[str] = set()
@@ -117,6 +121,7 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
 
 
 async def _write_views(transaction: Transaction, scope: Scope, events_to_write: dict[str, InboxRow]) -> int:
+    """Write each event to the view of its task. Return their number. Raises _RowChanged."""
     key = scope._asdict()
     event_ids = [stored.event_id for stored in events_to_write.values()]
     if len(await transaction.fetch(event_sql.LOCK_SHARED, {**key, "event_ids": event_ids})) < len(event_ids):
@@ -145,6 +150,7 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
 
 
 async def _correct_counts(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
+    """Set each view's count to the number that its fault has found. Return their number. Raises _RowChanged."""
     views = await _lock_views(transaction, scope, sorted(miscounted))
     if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
         raise _RowChanged

@@ -1,4 +1,8 @@
-"""Compare a stored event with its digest, and with the view of its task. No I/O."""
+"""The rules by which `receiver verify` checks one row of the inbox, and the problems that it can report. No I/O.
+
+A row has the text of a result event and the digest of that text. It is *applied* if it has updated its task's *view*,
+the row with the task's latest state, and not applied if it arrived after a newer event.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ class Problem(StrEnum):
     COUNT_WRONG = "count_wrong"
     """The view counts more or fewer events than the inbox has."""
     EVENT_REFUSED = "event_refused"
-    """An event of the quarantine waits for a person. What is stored of its task may be wrong."""
+    """An event of the quarantine waits for an operator. What is stored of its task may be wrong."""
     NOT_STORED = "not_stored"
     """Orbit does not deliver an event any more, but the inbox does not have it."""
     VIEW_AHEAD = "view_ahead"
@@ -126,8 +130,8 @@ class EventContent(Struct, frozen=True):
 class InboxRow(NamedTuple):
     """A row of the inbox. `content` is None if the text is not a result event with the key of the row.
 
-    `pruned` is true if `receiver prune` has removed the result. `id_in_text` is the event id in the text, and is only
-    set if it differs from the row's `event_id`.
+    `intact` is true if the text matches its digest, and `pruned` if `receiver prune` has stripped the result.
+    `id_in_text` is the event id in the text, and is only set if it differs from the row's `event_id`.
     """
 
     event_id: str
@@ -139,8 +143,10 @@ class InboxRow(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """One problem and where it is. `detail` never has content of an event. `stored`, `view` and `counted` are for
-    repairing it."""
+    """One problem and where it is. `detail` never contains the content of an event.
+
+    The repair uses `stored`, `view`, and `counted`, which is the number of applied events that the view should have.
+    """
 
     problem: Problem
     detail: str
@@ -240,6 +246,7 @@ def _compare_with_view(stored: InboxRow, content: EventContent, view: View | Non
 
 
 def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, str] | None:
+    """Check an applied event that is older than its view."""
     if view.applied_events == 1:
         return Problem.COUNT_WRONG, "the view counts 1 event, but the inbox has more that were applied"
     if content.state in _FINAL_STATES:
@@ -248,6 +255,7 @@ def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, st
 
 
 def _check_last_event(stored: InboxRow, differing_columns: list[str]) -> tuple[Problem, str] | None:
+    """Check the event from which the view was last updated."""
     if differing_columns:
         return Problem.VIEW_WRONG, f"the view differs from its last event: {', '.join(differing_columns)}"
     return (
