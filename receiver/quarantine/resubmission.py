@@ -92,9 +92,11 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     ready = []
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
-            if (entry_and_text := await quarantine.read(entry.delivery_id)) and is_ready(
-                app, Event.parse(entry_and_text[1].encode())
-            ):
+            entry_and_text = await quarantine.read(entry.delivery_id)
+            if entry_and_text is None:
+                continue
+            _, text = entry_and_text
+            if is_ready(app, Event.parse(text.encode())):
                 ready.append(entry.delivery_id)
     return ready
 

@@ -105,21 +105,19 @@ class Quarantine:
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
         async def work(tx: Transaction) -> None:
-            conflicting = refused.event_id if refused.recorded_sha256 is not None else None, refused.recorded_sha256
-            if refused.reason is Outcome.VERSION_CONFLICT:
-                row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
-                conflicting = (None, None) if row is None else (row[0], row[1])
+            recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
             refusal_columns = {
                 "reason": refused.reason.value,
                 "detail": refused.stored_detail,
                 "event_sha256": refused.sha256,
-                "recorded_event_id": conflicting[0],
-                "recorded_sha256": conflicting[1],
+                "recorded_event_id": recorded_event_id,
+                "recorded_sha256": recorded_sha256,
             }
             if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **refusal_columns})).rowcount:
                 return
             is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
             if is_full and await tx.fetch_one(quarantine.READ, key) is None:
+                # The account may not delete rows, so take over the row of an event that is stored by now.
                 reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
                 if reusable is None:
                     raise QuarantineFull
@@ -128,6 +126,16 @@ class Quarantine:
             await tx.execute(quarantine.ADD, {**key, **refusal_columns, **ids, "event": refused.text})
 
         await self._lane.run(work, budget_s=CALL_S)
+
+    async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
+        """Return the id and the digest of the stored event with which the refused one conflicts, or None for both."""
+        if refused.reason is Outcome.VERSION_CONFLICT:
+            row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
+            event_id, sha256 = row or (None, None)
+            return event_id, sha256
+        if refused.recorded_sha256 is None:
+            return None, None
+        return refused.event_id, refused.recorded_sha256
 
     async def list_entries(self) -> list[QuarantineEntry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
@@ -159,7 +167,7 @@ class Quarantine:
         """Yield the entries that were discarded before a time, the oldest first, in pages of `most`."""
         fetch = partial(self._fetch, quarantine.DISCARDED_BEFORE, before=before, most=most)
         async for rows in keyset_pages(fetch, at=LONG_AGO, after=""):
-            yield [_entry_from_row(row[1:]) for row in rows]
+            yield [_entry_from_row(columns) for _discarded_at, *columns in rows]
 
     async def find_unstored(self, delivery_ids: Sequence[str]) -> list[QuarantineEntry]:
         """Return the entries of these deliveries, unless their events are stored or the table is missing."""
@@ -177,7 +185,7 @@ class Quarantine:
         rows = await self._rows.fetch_if_migrated(
             quarantine.LAST_DISCARDED, at=at, after=delivery_id, most=most, only_requested=only_requested
         )
-        return [(row[0], _entry_from_row(row[1:])) for row in rows]
+        return [(discarded_at, _entry_from_row(columns)) for discarded_at, *columns in rows]
 
     async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
         """Map these deliveries to the texts of their events. A large event lacks its result or its arguments."""
@@ -187,7 +195,10 @@ class Quarantine:
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""
         rows = await self._fetch(quarantine.READ, delivery_id=delivery_id)
-        return (_entry_from_row(rows[0][:-1]), rows[0][-1]) if rows else None
+        if not rows:
+            return None
+        *entry_columns, text = rows[0]
+        return _entry_from_row(entry_columns), text
 
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
         """Return the states of those deliveries that have an entry."""
@@ -210,10 +221,12 @@ class Quarantine:
             return
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
             if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
+                _, text = entry_and_text
                 with suppress(InvalidJSON, InvalidValue):
-                    await self.give_up(delivery_id, Event.parse(entry_and_text[1].encode()))
+                    await self.give_up(delivery_id, Event.parse(text.encode()))
         await self._execute(quarantine.DISCARD, ids=list(delivery_ids))
-        for entry in map(_entry_from_row, await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids))):
+        for row in await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids)):
+            entry = _entry_from_row(row)
             if entry.key and entry.task_id:
                 await self._notify_waiting_tasks(entry.key, entry.task_id)
 
@@ -282,14 +295,15 @@ class Quarantine:
         await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **parameters}), budget_s=CALL_S)
 
 
-def _entry_from_row(row: tuple[Any, ...]) -> QuarantineEntry:
+def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:
     """Convert a row of a query that lists entries.
 
-    Its columns are the fields of an entry up to `recorded_sha256`. One more column has a fragment of the event's JSON,
+    Its columns are the fields of an entry up to `recorded_sha256`. One more column has the start of the event's JSON,
     from which the key and the handler are read.
     """
-    *_, key, handler = read_identifiers(row[-1].rstrip(",") + "}")
-    entry = QuarantineEntry._make((*row[:-1], key, handler, None))
+    *columns, event_start = row
+    *_, key, handler = read_identifiers(event_start.rstrip(",") + "}")
+    entry = QuarantineEntry._make((*columns, key, handler, None))
     detail, message = split_detail(entry.detail)
     return entry._replace(
         state=QuarantineState(entry.state), reason=Outcome(entry.reason), detail=detail, message=message

@@ -53,17 +53,15 @@ async def retry_results(
     refused = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
     due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - refused)
 
-    await add_missing_rows(
-        client, subscription_id, quarantine, [delivery for delivery in failed if delivery.delivery_id not in due]
-    )
+    # Orbit will not send the other failed deliveries, so they need a request in the quarantine.
+    not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
+    await add_missing_rows(client, subscription_id, quarantine, not_due)
     states = await quarantine.read_states(delivery_ids)
-    # A receiver would copy these discards from Orbit a moment later, and so withdraw the request.
-    await quarantine.discard(
-        *(_delivery_ids_in(DeliveryState.DISCARDED, failed) & _entry_ids_in(QuarantineState.OPEN, states))
-    )
-    stored = _entry_ids_in(QuarantineState.STORED, states) | (
-        _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
-    )
+    # Copy Orbit's discards first. Otherwise, a receiver would copy them a moment later, and so withdraw the request.
+    open_entries = _entry_ids_in(QuarantineState.OPEN, states)
+    await quarantine.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & open_entries))
+    acknowledged_without_entry = _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
+    stored = _entry_ids_in(QuarantineState.STORED, states) | acknowledged_without_entry
     requested = states.keys() - stored - due - counting_down
     await quarantine.request_retry(requested)
     return stored | due | requested

@@ -5,7 +5,6 @@ A *delivery* is Orbit's record of sending one event to one subscription. Its `ep
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
@@ -52,16 +51,13 @@ async def filter_by_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]
 ) -> set[str]:
     """Return those of the deliveries that are in this state. Raises OrbitError. Safe to cancel."""
-    list_deliveries, ids = (
-        partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST),
-        list(among),
-    )
+    ids = list(among)
+    deliveries: list[DeliveryRecord] = []
     try:
-        deliveries = [
-            delivery
-            for start in range(0, len(ids), MAX_IDS_PER_REQUEST)
-            for delivery in (await list_deliveries(ids=ids[start : start + MAX_IDS_PER_REQUEST])).deliveries
-        ]
+        for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
+            batch = ids[start : start + MAX_IDS_PER_REQUEST]
+            page = await client.list_deliveries(subscription_id, state=state, limit=MAX_IDS_PER_REQUEST, ids=batch)
+            deliveries += page.deliveries
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
             raise

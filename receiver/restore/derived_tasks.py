@@ -95,9 +95,10 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
     unknown = [key for key in keys if key not in known]
     requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
     changed_keys = [key for key, request in requests if _has_other_arguments(request, known[key])]
-    if groups := {
-        group_id for key, request in requests for group_id in groups_only_in(request, bytes(known[key].payload))
-    }:
+    groups: set[str] = set()
+    for key, request in requests:
+        groups |= groups_only_in(request, bytes(known[key].payload))
+    if groups:
         # This comes first, because the rows are not compared again once they are recorded.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 

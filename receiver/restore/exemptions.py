@@ -62,12 +62,8 @@ async def read_exemptions(
     prune_times, removal_times = [], []
     for name_scope in scopes:
         unstored = [event_id for event_id in event_ids if event_id not in stored]
-        stored.update(
-            row[0]
-            for row in await RowReader(lanes, name_scope, CALL_TIMEOUT_S).fetch(
-                event_sql.STORED_IDS, event_ids=unstored
-            )
-        )
+        rows = await RowReader(lanes, name_scope, CALL_TIMEOUT_S).fetch(event_sql.STORED_IDS, event_ids=unstored)
+        stored.update(row[0] for row in rows)
     if unstored := [event_id for event_id in event_ids if event_id not in stored]:
         for name_scope in scopes:
             discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
@@ -78,6 +74,8 @@ async def read_exemptions(
             removal_times.append(
                 await if_migrated(lanes.read(partial(removed_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
             )
-    return Exemptions(
-        stored, discarded, max(filter(None, prune_times), default=None), max(filter(None, removal_times), default=None)
-    )
+    return Exemptions(stored, discarded, _latest(prune_times), _latest(removal_times))
+
+
+def _latest(times: Sequence[datetime | None]) -> datetime | None:
+    return max((time for time in times if time is not None), default=None)

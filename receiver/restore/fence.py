@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 AFTER_STORING_S: Final = 1.0
-"""How long after storing an event the fence is raised."""
+"""The fence is raised this long after an event was stored."""
 NO_FENCE_EFFECT: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
 NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
@@ -61,9 +61,8 @@ _RESUMED_NAME: Final = "resumed"
 """The name in `receiver_state` of the reading that the last start or replay has left."""
 
 _NO_SUCH_DATABASE: Final = 1049
-_ACCESS_DENIED_ERRORS: Final = frozenset(
-    {1044, 1045, 1130, TABLE_DENIED}
-)  # no grant, no account, no account for this host
+_ACCESS_DENIED_ERRORS: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})
+"""MySQL's errors for no grant on the database, no account, no account for this host, and no grant on a table."""
 
 _log: Final = get_logger(__name__)
 
@@ -225,8 +224,10 @@ class Fence:
                 self._halt()
 
     async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
-        before = fence_state.seen  # a time that is committed during the query may be above its answer
-        fence_state.note(before, reading := await self._read(transaction))
+        # Take this first, because a time that is committed during the query may be above the query's answer.
+        before = fence_state.seen
+        reading = await self._read(transaction)
+        fence_state.note(before, reading)
         return reading
 
     async def _read(self, transaction: Transaction) -> FenceReading | None:

@@ -47,13 +47,15 @@ class FenceState:
         """
         if reading is None:
             self.restoring = True
-        elif reading.paused:
+            return
+        is_lower = reading.raised_at < before.raised_at
+        may_be_failover = reading.server_run != before.server_run and not self.access_denied
+        is_newest = reading.server_run != self.seen.server_run or reading.raised_at >= self.seen.raised_at
+        if reading.paused:
             self.restoring, self.paused_at = True, reading.raised_at
-        elif reading.raised_at < before.raised_at and (reading.server_run == before.server_run or self.access_denied):
+        elif is_lower and not may_be_failover:
             self.restoring = True
-        elif not self.restoring and (
-            reading.server_run != self.seen.server_run or reading.raised_at >= self.seen.raised_at
-        ):
+        elif is_newest and not self.restoring:
             self.seen, self.access_denied = reading, False
 
     def note_complete(self, now_s: float) -> None:

@@ -79,10 +79,8 @@ class LossCheck:
         """
         while True:
             progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
-            self.went_back, self._last_position = (
-                progress.checkpoint.after < self._last_position,
-                progress.checkpoint.after,
-            )
+            self.went_back = progress.checkpoint.after < self._last_position
+            self._last_position = progress.checkpoint.after
             try:
                 return await self._find_missing_since(progress, advance=advance)
             except _CheckpointMoved:
@@ -169,7 +167,8 @@ class LossCheck:
         """Return the ids that are not in the inbox, and the time and id of the newest row that was seen."""
         if not event_ids:
             return [], ""
-        # Ids begin with their time, so a range has most of them, and reading it costs a third of looking them up.
+        # Ids begin with their time, so one range has most of them, and reading it costs a third of looking them up.
+        # Each query returns the ids that it has found as one text, separated by commas.
         between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
         ((stored_ids, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
         if absent := set(event_ids).difference((stored_ids or "").split(",")):

@@ -61,7 +61,8 @@ class PermanentLosses:
 
     async def find(self) -> list[str]:
         """Return the ids of lost events that Orbit has removed too. More may be lost than Orbit can name."""
-        return (await self._compare())[1]
+        _, lost_for_good, _ = await self._compare()
+        return lost_for_good
 
     async def record(self, missing: Sequence[str] = ()) -> list[str]:
         """Like `find`, but also record the ids in `receiver_state`.

@@ -97,6 +97,13 @@ class ReplayCounts:
     changed_tasks: int = 0
 
 
+class _ListedEvent(NamedTuple):
+    """An event, together with the entry by which Orbit has listed it."""
+
+    entry: ReplayEntry
+    event: Event
+
+
 class ReplayRefused(Exception):
     """A replay cannot go on. The message says why."""
 
@@ -281,6 +288,7 @@ class Replay:
         missing = []
         for entry in entries:
             if reason := exemptions.reason_for(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
+                # Each reason is also the name of a counter.
                 setattr(self.counts, reason, getattr(self.counts, reason) + 1)
             else:
                 missing.append(entry)
@@ -292,9 +300,11 @@ class Replay:
         """Return the texts of as many of the first entries as fit into one answer. A deleted event has None."""
         ids = [entry.event_id for entry in entries[: self._read_size]]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
-        # Orbit measures every event that it is asked for, so ask for not many more than fit.
+        # Orbit measures every event that it is asked for, so ask for not many more than fit into an answer.
         received = len(answer.texts)
-        self._read_size = min(READ_MAX, 2 * received if received < len(ids) else max(self._read_size, 2 * received))
+        was_cut_short = received < len(ids)
+        next_size = 2 * received if was_cut_short else max(self._read_size, 2 * received)
+        self._read_size = min(READ_MAX, next_size)
         return answer.texts
 
     async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]], source: ReplaySource) -> None:
@@ -304,19 +314,22 @@ class Replay:
                 self.counts.gone += 1
                 continue
             try:
-                events.append((entry, Event.parse(text.encode())))
+                events.append(_ListedEvent(entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, text, Outcome.INVALID, error)
         if self._handler is None:
-            sets = [[one for one in wave if one is not None] for wave in zip_longest(*_group_by_original_task(events))]
+            # Unrelated tasks can be stored in parallel. The first wave has the first event of each group, and so on.
+            groups = _group_by_original_task(events)
+            waves = [[listed for listed in wave if listed is not None] for wave in zip_longest(*groups)]
         else:
-            sets = [_order_versions(events)]
-            acknowledged = await self._find_acknowledged([entry for entry, _ in events], source)
-            self._handler.expect([event for _, event in sets[0]], acknowledged)
-        for one_set in sets:
-            left = one_set
-            while left:
-                left = await self._store_events(left)
+            ordered = _order_versions(events)
+            acknowledged = await self._find_acknowledged([listed.entry for listed in events], source)
+            self._handler.expect([listed.event for listed in ordered], acknowledged)
+            waves = [ordered]
+        for wave in waves:
+            remaining = wave
+            while remaining:
+                remaining = await self._store_events(remaining)
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         """Return the ids of those events that were acknowledged."""
@@ -328,27 +341,29 @@ class Replay:
         )
         return {event_of_delivery[delivery_id] for delivery_id in await patiently(find_acked, RETRY_FOR_S)}
 
-    async def _store_events(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+    async def _store_events(self, events: list[_ListedEvent]) -> list[_ListedEvent]:
         """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
         deadline = lease_clock.now() + RETRY_FOR_S
-        left: list[int] = []
-        entries = [Entry(event=event, position=place, deadline=deadline) for place, (_, event) in enumerate(events)]
+        timed_out: list[int] = []
+        entries = [
+            Entry(event=event, position=position, deadline=deadline) for position, (_, event) in enumerate(events)
+        ]
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
-                those = [events[one.position] for one in decided]
+                decided_events = [events[entry.position] for entry in decided]
                 if isinstance(decision, Acknowledge):
                     outcome = decision.applied.outcome
-                    self.counts.duplicate += len(those) * (outcome is Outcome.DUPLICATE)
-                    self.counts.applied += len(those) * (outcome is Outcome.APPLIED)
-                    self.counts.stale += len(those) * (outcome is Outcome.STALE)
+                    self.counts.duplicate += len(decided_events) * (outcome is Outcome.DUPLICATE)
+                    self.counts.applied += len(decided_events) * (outcome is Outcome.APPLIED)
+                    self.counts.stale += len(decided_events) * (outcome is Outcome.STALE)
                 elif isinstance(decision.error, QueueTimeout):
-                    left += (one.position for one in decided)
+                    timed_out += (entry.position for entry in decided)
                 elif isinstance(decision.error, EventRefused) or decision.outcome is Outcome.INVALID:
-                    for one in those:
-                        await self._refuse(*one, decision.outcome, decision.error)
+                    for listed in decided_events:
+                        await self._refuse(listed.entry, listed.event, decision.outcome, decision.error)
                 else:
                     raise decision.error
-        return [events[place] for place in sorted(left)]
+        return [events[position] for position in sorted(timed_out)]
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
         """Count and log a refused event, and put it into the quarantine if that is possible."""
@@ -371,27 +386,28 @@ class Replay:
         )
 
 
-def _order_versions(events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:
     """Keep the order of the list, but let the events of one task take their places in the order of their versions.
 
     An event from before the subscription can have a later delivery than the next one of its task.
     """
-    of_task: defaultdict[str, deque[tuple[ReplayEntry, Event]]] = defaultdict(deque)
-    for entry, event in sorted(events, key=lambda one: one[1].task_version):
-        of_task[event.task_id].append((entry, event))
-    return [of_task[event.task_id].popleft() for _, event in events]
+    of_task: defaultdict[str, deque[_ListedEvent]] = defaultdict(deque)
+    for listed in sorted(events, key=lambda listed: listed.event.task_version):
+        of_task[listed.event.task_id].append(listed)
+    return [of_task[listed.event.task_id].popleft() for listed in events]
 
 
-def _group_by_original_task(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[ReplayEntry, Event]]]:
+def _group_by_original_task(events: list[_ListedEvent]) -> Iterator[list[_ListedEvent]]:
     """Group what must be stored in order: the events of one task and of its manual retries."""
-    roots: dict[str, str] = {}
-    chains: dict[str, list[tuple[ReplayEntry, Event]]] = {}
-    # An event from before the subscription can have a later delivery than the next one of its task.
-    places: dict[str, int] = {}
+    task_order: dict[str, int] = {}
     for _, event in events:
-        places.setdefault(event.task_id, len(places))
-    for entry, event in sorted(events, key=lambda one: (places[one[1].task_id], one[1].task_version)):
-        origin = event.retry_of or event.task_id
-        root = roots.setdefault(event.task_id, roots.get(origin, origin))
-        chains.setdefault(root, []).append((entry, event))
-    return iter(chains.values())
+        task_order.setdefault(event.task_id, len(task_order))
+    # An event from before the subscription can have a later delivery than the next one of its task.
+    ordered = sorted(events, key=lambda listed: (task_order[listed.event.task_id], listed.event.task_version))
+    first_task_of: dict[str, str] = {}
+    groups: dict[str, list[_ListedEvent]] = {}
+    for listed in ordered:
+        original = listed.event.retry_of or listed.event.task_id
+        first_task = first_task_of.setdefault(listed.event.task_id, first_task_of.get(original, original))
+        groups.setdefault(first_task, []).append(listed)
+    return iter(groups.values())

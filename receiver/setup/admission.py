@@ -134,7 +134,8 @@ class Admission:
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
         if text := notes.get((SHARED_OWNER, names_note)):
             recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)
-            if recorded_names.current != name or not set(recorded_names.others) <= set(self.earlier_names):
+            knows_all_earlier_names = set(recorded_names.others) <= set(self.earlier_names)
+            if recorded_names.current != name or not knows_all_earlier_names:
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")
         pruned = (parse_time(value, note) for _, note, value in rows if note == state.TASKS_PRUNED_UNTIL)
         return max(pruned, default=None)

@@ -199,11 +199,13 @@ async def _store_names(
     """
     queue_id = settings.scope["queue_id"]
     all_names = await names.read_names(lane, settings.scope, subscription, also)
-    if all_names.earlier and all_names != (await names.read_recorded_names(lane, queue_id)).get(
-        settings.subscription_id
-    ):
-        work = partial(names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names)
-        await _commit(lane, work)
+    if all_names.earlier:
+        recorded = await names.read_recorded_names(lane, queue_id)
+        if all_names != recorded.get(settings.subscription_id):
+            work = partial(
+                names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names
+            )
+            await _commit(lane, work)
     if all_names.others:
         await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
 

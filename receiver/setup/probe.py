@@ -94,9 +94,10 @@ class Probe:
         Safe to cancel.
         """
         task_id = _fake_id()
+        ids_and_versions = ((task_id, 2), (task_id, 1), (_fake_id(), 1), (_fake_id(), 1))
         new, stale, *batch = (
-            record_of(_fake_event(self.store.scope["queue_id"], *task), **self.store.scope)
-            for task in ((task_id, 2), (task_id, 1), (_fake_id(), 1), (_fake_id(), 1))
+            record_of(_fake_event(self.store.scope["queue_id"], fake_task_id, version), **self.store.scope)
+            for fake_task_id, version in ids_and_versions
         )
 
         async def work(transaction: Transaction) -> None:

@@ -108,8 +108,9 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
 
 async def check_handler_tables(lane: Lane) -> None:
     """Warn of tables without rollback, and of another time zone. Raises NotCommitted and DatabaseRefused."""
-    if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
-        _log.warning("time zones differ", reason=zones[0], todo=zones[1])
+    if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
+        reason, todo = mismatch
+        _log.warning("time zones differ", reason=reason, todo=todo)
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -63,6 +63,14 @@ class TaskFailed(Exception):
     """A task has not succeeded, and there is no exception of the task's own to raise in the test."""
 
 
+class _WaitingTask(NamedTuple):
+    """A row of the outbox. `queue_id` is empty if the application has named no queue."""
+
+    key: str
+    queue_id: str
+    task: SubmitTask
+
+
 async def run_tasks(
     app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
 ) -> list[Event]:
@@ -96,11 +104,10 @@ async def run_tasks(
                 else:
                     outcome_fields = await _run_with_retries(handler, task, key, task_id, raise_errors=raise_errors)
                 task_fields = {"key": key, "handler": task.handler, "labels": task.labels or None}
-                events.append(
-                    make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **task_fields, **outcome_fields)
-                )  # type: ignore[arg-type]
-                store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
-                await (store() if raise_errors else _store_with_retries(lane, events[-1], store))
+                event = make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **task_fields, **outcome_fields)  # type: ignore[arg-type]
+                events.append(event)
+                store = partial(apply, app, event, dsn=dsn, name=name or receiver_name())
+                await (store() if raise_errors else _store_with_retries(lane, event, store))
     return events
 
 
@@ -151,8 +158,8 @@ def run_tasks_sync(
     )
 
 
-async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
-    """Return the key, queue id and request of each task that can run, by priority and age.
+async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_WaitingTask]:
+    """Return the tasks that can run, by priority and age.
 
     Tasks with `after=` are released first, if the tasks that they wait for have finished. Tasks with a delay are only
     included with `delayed`. A test waits for no delay, so a delay does not change the order.
@@ -160,9 +167,11 @@ async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[t
     for key, queue_id in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
-    tasks = [(key, queue_id, decode_request(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows]
-    tasks.sort(key=lambda one: -one[2].priority)
-    return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
+    waiting = [
+        _WaitingTask(key, queue_id, decode_request(request, queue_id or QUEUE_ID)) for key, request, queue_id in rows
+    ]
+    waiting.sort(key=lambda row: -row.task.priority)
+    return [row for row in waiting if delayed or not (row.task.delay_ms or row.task.not_before)]
 
 
 def _find_handler(app: App, task: SubmitTask) -> RegisteredHandler:

@@ -84,8 +84,10 @@ class MessageText(NamedTuple):
         """
         if self.mentioned_groups([chord.group_id]):
             return True
-        is_certain = self.is_whole and is_searchable(chord.group_id)
-        return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + MAX_SENDING_TIME
+        is_conclusive = self.is_whole and is_searchable(chord.group_id)
+        if is_conclusive or is_blocked:
+            return False
+        return self.sent_at <= chord.changed_at + MAX_SENDING_TIME
 
 
 def is_searchable(group_id: str) -> bool:
@@ -136,6 +138,7 @@ async def find_abandoned_chords(
     async for key, state, request in _read_unsuccessful_rows(rows, receiver_names):
         if (message := await read_message(rows, request, _decrypt_and_decode)) is not None:
             is_blocked = state == RowState.BLOCKED
+            # A chord's own row mentions its group too, but is no reason to keep it.
             abandoned = {
                 chord
                 for chord in abandoned

@@ -52,11 +52,12 @@ class Dependencies:
             return set()
         # A key is first only named by an outbox row, and later becomes the member of a join. Reading in the same
         # order cannot miss a key that moves meanwhile.
-        needed = await self._keys_named_by_new_rows(wanted, self._queue_id) | await self._keys_named_by_new_rows(
-            wanted, NO_QUEUE
-        )
+        needed = await self._keys_named_by_new_rows(wanted, self._queue_id)
+        needed |= await self._keys_named_by_new_rows(wanted, NO_QUEUE)
         members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
-        return needed.union((key for (key,) in members), await keys_with_receipts(self._rows, wanted))
+        needed.update(key for (key,) in members)
+        needed.update(await keys_with_receipts(self._rows, wanted))
+        return needed
 
     async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
         """Return those of these events that must stay, with their views."""
@@ -73,7 +74,7 @@ class Dependencies:
         named_keys: set[str] = set()
         fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
         async for rows in keyset_pages(fetch, at=None, after=""):
-            for _, _, after_json in rows:
+            for _due_at, _key, after_json in rows:
                 with suppress(msgspec.MsgspecError):  # a malformed row will be refused, so it waits for nothing
                     named_keys |= wanted.intersection(after.decode_after(after_json).keys)
         return named_keys
@@ -84,10 +85,10 @@ class Dependencies:
         Retention asks Orbit to keep these tasks, so that an operator can still retry them. Those that have blocked a
         task for the longest time come first, because Orbit would delete them first.
         """
-        keys: dict[str, None] = {}
+        keys: dict[str, None] = {}  # an ordered set
         fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)
         async for held_joins in keyset_pages(fetch, at=None, after=""):
-            for _, join_id, run in held_joins:
+            for _changed_at, join_id, run in held_joins:
                 failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)
                 keys |= dict.fromkeys(key for (key,) in failed)
                 if len(keys) >= most:

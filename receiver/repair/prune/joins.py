@@ -80,9 +80,8 @@ class JoinCleanup(Cleanup):
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
             old = [entry for entry in page if entry.created_at < before]
-            if (
-                rows := await if_migrated(self._rows.fetch(pruning.WAITING_KEYS, keys=[entry.key for entry in old]))
-            ) is None:
+            rows = await if_migrated(self._rows.fetch(pruning.WAITING_KEYS, keys=[entry.key for entry in old]))
+            if rows is None:  # the table of joins is missing
                 return
             waiting = {key for (key,) in rows}
             for entries in await split_outbox_entries(self._rows, [entry for entry in old if entry.key not in waiting]):

@@ -64,9 +64,8 @@ class LeftoverCleanup(Cleanup):
 
         Its first part is deleted last, because the next pass finds an unfinished deletion by that part.
         """
-        for parts in split_into_batches(
-            (part, size) for part, size in await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
-        ):
+        part_sizes = await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
+        for parts in split_into_batches((part, size) for part, size in part_sizes):
             if not await run_paced(self._commit(partial(bodies.delete_parts, body, parts))):
                 return
 
@@ -76,9 +75,10 @@ class LeftoverCleanup(Cleanup):
         A revocation can apply to a task that was sent up to `REVOCATION_REACH` after it. Age alone cannot decide,
         because a task can wait for years.
         """
+        # A revocation without a queue could also be meant for the tasks of another queue, if there is one.
         queues = [self._queue_id] if await if_migrated(self._outbox.other_queues()) else [self._queue_id, NO_QUEUE]
         rows = await if_migrated(self._rows.fetch(revocations.OLDEST, queues=queues))
-        # In whole days, so that the whole outbox is read only once a day.
+        # Round down to whole days, so that the whole outbox is read only once a day.
         today = datetime.combine(await self._outbox.now(), time.min)
         before = min(datetime.combine(before, time.min), today - REVOCATION_REACH)
         oldest = rows[0][0] if rows else before

@@ -74,7 +74,9 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
     """
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
-    history_of = {key: key for key in keys} | await histories.find_lineages(rows, list(filter(is_derived, keys)))
+    history_of = {key: key for key in keys} | await histories.find_lineages(
+        rows, [key for key in keys if is_derived(key)]
+    )
     histories_with_receipts = await histories.find_keys_with_receipts(rows, set(history_of.values()))
     return {key: history for key, history in history_of.items() if history in histories_with_receipts}
 
@@ -99,12 +101,12 @@ class ReceiptCleanup(Cleanup):
 
     async def remove(self) -> None:
         """Delete the receipts of the finished histories. A table that is missing or hidden has none."""
-        before_id = f"{max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000)):012x}"
+        cutoff_ms = max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000))
+        before_id = f"{cutoff_ms:012x}"  # a task's id begins with the time of its creation in this form
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
-            finished = await run_paced(
-                self._finished_writers([ReceiptWriter._make(row) for row in page], thorough=False)
-            )
+            writers = [ReceiptWriter._make(row) for row in page]
+            finished = await run_paced(self._finished_writers(writers, thorough=False))
             # No task writes these rows any more, so no transaction of the application can meet our locks.
             while rows := await self._rows.fetch(histories.SIZES, task_ids=[writer.task_id for writer in finished]):
                 for batch in split_into_batches((columns, size) for *columns, size in rows):
@@ -209,11 +211,15 @@ class ReceiptCleanup(Cleanup):
             return run.state == RowState.DISCARDED and run.seen_at < self._cutoffs.failed
         if outcome is None:
             return run.seen_at < self._cutoffs.failed and await self._is_removed_without_result(run)
+        if outcome.stored_at >= self._cutoffs.finished:
+            return False
         has_succeeded, is_in_orbit = outcome.state == TaskState.SUCCEEDED, outcome.event_id in in_orbit
-        if outcome.stored_at >= self._cutoffs.finished or (is_in_orbit and not has_succeeded):
+        if is_in_orbit and not has_succeeded:  # an operator can still retry it
             return False
         # Orbit removes a success last of all tasks with its key, so the usual case needs no further request.
-        return (has_succeeded and not is_in_orbit) or not await can_still_run(self._client, run.key)
+        if has_succeeded and not is_in_orbit:
+            return True
+        return not await can_still_run(self._client, run.key)
 
     async def _is_removed_without_result(self, run: _Run) -> bool:
         """Whether Orbit's retention has deleted the task, and its result does not wait in the quarantine.

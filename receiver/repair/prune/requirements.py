@@ -83,8 +83,12 @@ async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
 async def advice_to_grant(lane: Lane | LanePool, privileges: str = "DELETE") -> str:
     """Return the advice that shows how to grant these privileges. Raises NotCommitted. Safe to cancel."""
     ((database, account),) = await RowReader(lane, {}, state.CALL_TIMEOUT_S).fetch(_ACCOUNT)
-    database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
-    return f"as an administrator, run: GRANT {privileges} ON {database}.* TO {user}@{host}"
+    user, _, host = account.rpartition("@")
+    return f"as an administrator, run: GRANT {privileges} ON {_quote(database)}.* TO {_quote(user)}@{_quote(host)}"
+
+
+def _quote(name: str) -> str:
+    return f"`{name.replace('`', '``')}`"
 
 
 async def _try_delete(lane: Lane, table: str) -> int | None:

@@ -107,6 +107,7 @@ class RetentionJob:
         """Make passes until this is cancelled."""
         every_s = min(PASS_INTERVAL, retention.finished if retention else PASS_INTERVAL).total_seconds()
         await asyncio.sleep(min(every_s, FIRST_PASS_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
+        # Each kind of failure is only logged when it begins, and not again in every pass.
         tasks_failed = results_failed = messages_failed = False
         while True:
             reason = await _run_and_explain_failure(self.run_once(retention)) if retention else None

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import UNSET
@@ -164,21 +165,10 @@ class Sweep(Cleanup):
         self, rows: RowReader, events_by_task: Mapping[str, Sequence[tasks.EventInfo]]
     ) -> set[str]:
         """Delete these tasks in batches, each before its retries. Return the ids of the tasks that had to stay."""
-        retry_of = {
-            task_id: event.retry_of
-            for task_id, task_events in events_by_task.items()
-            for event in task_events
-            if event.retry_of
-        }
-        keys = {
-            task_id: event.key for task_id, task_events in events_by_task.items() for event in task_events if event.key
-        }
-        remaining = {
-            event.task_id
-            for event in await self._dependencies.needed_events(
-                [event for task_events in events_by_task.values() for event in task_events]
-            )
-        }
+        all_events = list(chain.from_iterable(events_by_task.values()))
+        retry_of = {event.task_id: event.retry_of for event in all_events if event.retry_of}
+        keys = {event.task_id: event.key for event in all_events if event.key}
+        remaining = {event.task_id for event in await self._dependencies.needed_events(all_events)}
         request_sizes = await outbox.read_request_sizes(rows, keys.values())
         sizes = (
             (task_id, sum(event.size for event in events_by_task[task_id]) + request_sizes[keys.get(task_id, "")])
@@ -207,8 +197,10 @@ class Sweep(Cleanup):
         # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
         related = [*task_ids, *(retry_of[task_id] for task_id in task_ids if task_id in retry_of)]
-        with_view = {row[0] for row in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
-        staying = with_their_retries(with_view.difference(locked.removal.views) | outbox_rows.busy, task_ids, retry_of)
+        with_view = {task_id for task_id, *_ in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
+        # A task stays if its view cannot be deleted now, or if another transaction has locked its outbox row.
+        not_removable = with_view.difference(locked.removal.views) | outbox_rows.busy
+        staying = with_their_retries(not_removable, task_ids, retry_of)
         removal = locked.without(staying)
         await tasks.delete_rows(tx, scope, removal, has_quarantine=True)
         await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in staying])
@@ -227,9 +219,10 @@ class Sweep(Cleanup):
             rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
             sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[entry.delivery_id for entry in removable]))
             request_sizes = await outbox.read_request_sizes(rows, [entry.key for entry in removable if entry.key])
-            for entries in split_into_batches(
+            sized_entries = (
                 (entry, sizes.get(entry.delivery_id, 0) + request_sizes[entry.key or ""]) for entry in removable
-            ):
+            )
+            for entries in split_into_batches(sized_entries):
                 await run_paced(self._commit_removal(partial(self._remove_discarded, scope, entries)))
             for entry in page:
                 if entry.event_id in in_orbit and entry.state is EntryState.DISCARDED:
@@ -249,10 +242,8 @@ class Sweep(Cleanup):
     async def _remove_discarded(
         self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
     ) -> None:
-        keys, task_ids = (
-            [entry.key for entry in entries if entry.key],
-            [entry.task_id for entry in entries if entry.task_id],
-        )
+        keys = [entry.key for entry in entries if entry.key]
+        task_ids = [entry.task_id for entry in entries if entry.task_id]
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
         if ids := [entry.delivery_id for entry in entries if entry.task_id not in outbox_rows.busy]:
             await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})

@@ -103,7 +103,10 @@ async def lock_removable(
     its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
-    contested = {refused_id for row in refused for refused_id in row[2:]}
+    contested: set[str | None] = set()  # the ids of both events and tasks
+    for row in refused:
+        entry = quarantine.QuarantinedIds(*row)
+        contested.update((entry.event_id, entry.task_id, entry.recorded_event_id))
     events = []
     occurred_at_of: dict[str, datetime] = {}
     keys_of_task: dict[str, tuple[str | None, ...]] = {}
@@ -116,12 +119,12 @@ async def lock_removable(
         if contested.isdisjoint({event_id, fields.task_id}):
             events.append(OldEvent(event_id, fields.task_id, bool(applied)))
             keys_of_task[fields.task_id] = fields.key, (fields.labels or {}).get(successors.RESUBMITTED_KEY_LABEL)
-    rows = (
-        await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
-        if keys_of_task
-        else []
-    )
-    removal = plan_removal(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
+    views: dict[str, OldView] = {}
+    if keys_of_task:
+        rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
+        for task_id, last_event_id, applied_events, is_old in rows:
+            views[task_id] = OldView(last_event_id, applied_events, bool(is_old))
+    removal = plan_removal(events, views)
     newest = max((occurred_at_of[event_id] for event_id in removal.events), default=None)
     keys_of_views = [key for task_id in removal.views for key in keys_of_task[task_id] if key]
     return LockedRemoval(removal, newest, keys_of_views, {event.event_id: event.task_id for event in events})

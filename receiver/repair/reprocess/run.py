@@ -172,25 +172,20 @@ class ReprocessRun:
         rows = await self._read_rows(tx, [event_id for event_ids in batch.values() for event_id in event_ids])
         called: list[Event] = []
         subjects_done = 0
-        for turn, event_ids in batch.items():
-            history = [rows[event_id] for event_id in event_ids if event_id in rows]
+        for turn, is_due_by_id in batch.items():
+            history = [rows[event_id] for event_id in is_due_by_id if event_id in rows]
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
-            deleted = len(event_ids) - len(history)
-            events = (
-                []
-                if deleted
-                else [
-                    event for event in _events_to_process(history) if not self._index.has_newer_result_elsewhere(event)
-                ]
-            )
+            deleted = len(is_due_by_id) - len(history)
+            candidates = [] if deleted else _events_to_process(history)
+            events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
             for event in events:
-                await calls.handle(tx, [event])  # also a batch function, because the order matters
+                await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
             called += events
             pruned = deleted + sum(row.pruned for row in history)
             position.processed += len(events)
-            position.twice += sum(not event_ids[event.event_id] for event in events)
+            position.twice += sum(not is_due_by_id[event.event_id] for event in events)
             position.pruned += pruned
-            position.stale += len(event_ids) - len(events) - pruned
+            position.stale += len(is_due_by_id) - len(events) - pruned
             position.after = turn
             subjects_done += 1
             if calls.took_s > _MAX_CALLS_S:
@@ -251,16 +246,21 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
     A pruned event has no result to pass. The events before it are left out too, because their older results would
     overwrite what the handler wrote for the pruned event.
     """
-    # Within a task the version decides, even if Orbit's clock went back.
+    rows = sorted((row for row in history if row.applied), key=lambda row: row.event.task_version)
+    # Within a task the version decides, even if Orbit's clock went back. So an event's time is never taken to be
+    # earlier than that of a lower version. At equal times, a retry comes after an original.
     latest: dict[str, datetime] = {}
-    timed_rows = []
-    for row in sorted((row for row in history if row.applied), key=lambda row: row.event.task_version):
+    sort_keys: dict[str, tuple[datetime, bool]] = {}
+    for row in rows:
         event = row.event
         latest[event.task_id] = max(event.occurred_at, latest.get(event.task_id, event.occurred_at))
-        timed_rows.append((latest[event.task_id], row))
+        sort_keys[event.event_id] = latest[event.task_id], bool(event.retry_of)
     events: list[Event] = []
-    for _, row in sorted(timed_rows, key=lambda pair: (pair[0], bool(pair[1].event.retry_of))):
-        events = [] if row.pruned else [*events, row.event]
+    for row in sorted(rows, key=lambda row: sort_keys[row.event.event_id]):
+        if row.pruned:
+            events.clear()
+        else:
+            events.append(row.event)
     return events
 
 

@@ -70,6 +70,8 @@ async def find_faults(
     Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
     events. Raises NotCommitted.
     """
+    # Each view subtracts the events that it claims to have, and each stored event adds itself. What does not cancel out
+    # points to a view that may be wrong.
     event_counts, last_events = CountBalance(), CountBalance()
     async for page in reader.view_pages(scope):
         for view in page:
@@ -77,9 +79,8 @@ async def find_faults(
             last_events.add(view.task_id + view.last_event_id, -1)
     async for rows in reader.event_pages(scope):
         views = await reader.views_of(scope, {row.content.task_id for row in rows if row.content})
-        yield await _without_pruned(
-            reader, scope, [fault for row in rows if (fault := check_row(row, views)) is not None]
-        )
+        faults = [fault for row in rows if (fault := check_row(row, views)) is not None]
+        yield await _without_pruned(reader, scope, faults)
         for task_id in _task_ids_of_applied(rows):
             event_counts.add(task_id, 1)
         for row in rows:
@@ -101,20 +102,20 @@ async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | N
 
 
 async def _recheck_suspect_views(
-    reader: TableReader, scope: Scope, event_counts: CountBalance, last_events: CountBalance, counted: int
+    reader: TableReader, scope: Scope, event_counts: CountBalance, last_events: CountBalance, tasks_per_recount: int
 ) -> AsyncIterator[list[Fault]]:
     """Check each view whose bucket is not balanced: is its last event stored, and is its count right?"""
+
+    def is_suspect(view: View) -> bool:
+        may_lack_last_event = not last_events.fits(view.task_id + view.last_event_id)
+        may_be_miscounted = view.applied_events != 1 and not event_counts.fits(view.task_id)
+        return may_lack_last_event or may_be_miscounted
+
     pages = reader.view_pages(scope, again=True)
     while True:
         to_recount: dict[str, View] = {}
-        while len(to_recount) < counted and (page := await anext(pages, None)):
-            suspects = [
-                view.task_id
-                for view in page
-                if not last_events.fits(view.task_id + view.last_event_id)
-                or (view.applied_events != 1 and not event_counts.fits(view.task_id))
-            ]
-            views = await reader.views_with_event(scope, suspects)
+        while len(to_recount) < tasks_per_recount and (page := await anext(pages, None)):
+            views = await reader.views_with_event(scope, [view.task_id for view in page if is_suspect(view)])
             yield [
                 _missing_event_fault(view, is_same_task=is_same_task)
                 for view, is_same_task in views
@@ -132,6 +133,7 @@ async def _recheck_suspect_views(
                     counts[task_id] += 1
         wrong = (task_id for task_id, view in to_recount.items() if counts[task_id] != view.applied_events)
         while task_ids := list(islice(wrong, PAGE_SIZE)):
+            # A view that has changed since it was read may have got new events, so its count proves nothing.
             current_views = await reader.views_of(scope, task_ids)
             yield [
                 _wrong_count_fault(to_recount[task_id], counts[task_id])

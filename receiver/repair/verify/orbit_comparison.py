@@ -92,9 +92,8 @@ async def _compare_views(
 ) -> AsyncIterator[list[Fault]]:
     """Compare each view with Orbit's copy of its last event. Yield the faults page by page."""
     # An earlier subscription may have filled the same tables.
-    others = {subscription.subscription_id for subscription in (await client.list_subscriptions()).subscriptions} - {
-        subscription_id
-    }
+    subscriptions = (await client.list_subscriptions()).subscriptions
+    others = {subscription.subscription_id for subscription in subscriptions} - {subscription_id}
     async for views in reader.view_pages(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
         faults = []
@@ -104,19 +103,37 @@ async def _compare_views(
                     detail = "the view differs from Orbit's copy of its event"
                     faults.append(Fault(Problem.VIEW_DIFFERS, detail, view.task_id, event.event_id, key=event.key))
         if unknown:
-            keys_and_times = await reader.keys_and_times(scope, unknown)
-            # Asked afterwards, because retention goes on meanwhile. Without their Z, these times sort as text.
-            removed_until = (await client.list_replay(subscription_id, task_id=views[0].task_id)).removed_until or ""
-            without_event = {view.task_id for event_id, view in unknown.items() if event_id not in keys_and_times}
-            pruned = without_event - (await reader.views_of(scope, without_event)).keys()  # since the page was read
-            for event_id, view in unknown.items():
-                if view.task_id in pruned:
-                    continue
-                key, occurred_at = keys_and_times.get(event_id, (None, None))
-                if occurred_at is None or occurred_at.rstrip("Z") > removed_until.rstrip("Z"):
-                    detail = "Orbit does not have the event of this view; its database may have gone back"
-                    faults.append(Fault(Problem.VIEW_AHEAD, detail, view.task_id, event_id, key=key))
+            faults += await _find_views_ahead(
+                client, subscription_id, reader, scope, unknown, any_task_id=views[0].task_id
+            )
         yield faults
+
+
+async def _find_views_ahead(
+    client: OrbitClient,
+    subscription_id: str,
+    reader: TableReader,
+    scope: Scope,
+    views_by_event: dict[str, View],
+    *,
+    any_task_id: str,
+) -> list[Fault]:
+    """Check views whose last events Orbit does not have. Return a fault for each that retention does not explain."""
+    keys_and_times = await reader.keys_and_times(scope, views_by_event)
+    # Ask for this time after the events, because retention goes on meanwhile. The task id only keeps the page short.
+    removed_until = (await client.list_replay(subscription_id, task_id=any_task_id)).removed_until or ""
+    without_event = {view.task_id for event_id, view in views_by_event.items() if event_id not in keys_and_times}
+    pruned_meanwhile = without_event - (await reader.views_of(scope, without_event)).keys()
+    faults = []
+    for event_id, view in views_by_event.items():
+        if view.task_id in pruned_meanwhile:
+            continue
+        key, occurred_at = keys_and_times.get(event_id, (None, None))
+        # Without their Z, these times sort correctly as text.
+        if occurred_at is None or occurred_at.rstrip("Z") > removed_until.rstrip("Z"):
+            detail = "Orbit does not have the event of this view; its database may have gone back"
+            faults.append(Fault(Problem.VIEW_AHEAD, detail, view.task_id, event_id, key=key))
+    return faults
 
 
 def _view_matches(view: View, event: Event) -> bool:

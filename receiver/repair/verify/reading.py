@@ -85,10 +85,16 @@ class TableReader:
         else:
             pages = inbox.pages(event_sql.SMALL_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES)
         async for rows in pages:
-            yield self._filter_by_task([parse_inbox_row(scope, *row) for row in rows if row[1] is not None])
-            for event_id in (row[0] for row in rows if row[1] is None):
-                for row in await inbox.fetch(event_sql.READ, event_ids=[event_id]):
-                    yield self._filter_by_task([parse_inbox_row(scope, *row[:-1])])
+            small_rows, large_event_ids = [], []
+            for event_id, text, sha256, applied in rows:
+                if text is None:  # the page leaves out the text of a large event
+                    large_event_ids.append(event_id)
+                else:
+                    small_rows.append(parse_inbox_row(scope, event_id, text, sha256, applied))
+            yield self._filter_by_task(small_rows)
+            for large_event_id in large_event_ids:
+                for event_id, text, sha256, applied, _ in await inbox.fetch(event_sql.READ, event_ids=[large_event_id]):
+                    yield self._filter_by_task([parse_inbox_row(scope, event_id, text, sha256, applied)])
             if not again:
                 self.events_read += len(rows)
                 self.progress(len(rows))
@@ -114,7 +120,7 @@ class TableReader:
         That value is None if the inbox does not have the event. One SELECT reads both tables, so it sees one snapshot.
         """
         rows = await self._rows(scope).fetch(view_sql.WITH_EVENTS, task_ids=list(task_ids))
-        return [(View(*row[:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]
+        return [(View(*columns), None if same_task is None else bool(same_task)) for *columns, same_task in rows]
 
     async def stored_event_ids(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
         """Return those of these events that are in the inbox."""

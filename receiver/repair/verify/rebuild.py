@@ -59,16 +59,15 @@ async def rebuild_views(
             repairable = [fault for fault in faults if is_repairable(fault)]
             refused = await reader.open_refusals(scope) if repairable and not include_refused else []
             chosen = [fault for fault in repairable if not is_contested(fault, refused)]
-            unrepaired += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(
-                repairable
-            )  # needs no repair
+            damaged = sum(fault.problem is not Problem.TWO_ENDS for fault in faults)  # TWO_ENDS needs no repair
+            unrepaired += damaged - len(repairable)
             skipped_tasks |= {
                 fault.task_id for fault in repairable if fault.task_id is not None and is_contested(fault, refused)
             }
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
                 continue
-            unrepaired += len(chosen)
+            unrepaired += len(chosen)  # only the last pass counts, and that normally chooses none
             attempted += len(chosen)
             changes += await _repair_page(lane, scope, chosen, is_first_pass=pass_number == 0)
         if not attempted:
