@@ -358,7 +358,9 @@ async def test_events_that_are_removed_during_a_check_are_not_missing(site, monk
             return page
 
         monkeypatch.setattr(slow, "list_acknowledged", overtaken)
-        assert await LossCheck(slow, site.lanes, site.settings.scope, site.settings.subscription_id).missing() == []
+        assert (
+            await LossCheck(slow, site.lanes, site.settings.scope, site.settings.subscription_id).find_missing() == []
+        )
     assert await site.keys() == everywhere()
 
 
