@@ -71,53 +71,61 @@ class DeliveryHandler:
         self._keep = keep
         self._name = name
         self._subscription_id = subscription_id
-        self._logged_outage = 0
+        self._last_logged_outage = 0
 
     async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
         """Store the events, and end each delivery as soon as its event is decided.
 
         Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
         """
-        begun, spans, ahead_s = time.monotonic(), self._spans(deliveries), lease_clock.from_monotonic(0.0)
-        applied = self._tally.last_applied_at
+        started_at, spans, clock_offset_s = (
+            time.monotonic(),
+            self._start_spans(deliveries),
+            lease_clock.from_monotonic(0.0),
+        )
+        last_applied_at = self._tally.last_applied_at
         undecided = {
             position: Entry(
-                event=one.event,
+                event=delivery.event,
                 position=position,
-                deadline=one.deadline + ahead_s,
-                attempt=one.attempt,
-                epoch=one.epoch,
-                low_priority=one.epoch > 1,
+                deadline=delivery.deadline + clock_offset_s,
+                attempt=delivery.attempt,
+                epoch=delivery.epoch,
+                low_priority=delivery.epoch > 1,
             )
-            for position, one in enumerate(deliveries)
+            for position, delivery in enumerate(deliveries)
         }
         given_up: list[str] = []
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
-                    those = [deliveries[one.position] for one in entries]
-                    for one in entries:
-                        del undecided[one.position]
+                    decided = [deliveries[entry.position] for entry in entries]
+                    for decided_entry in entries:
+                        del undecided[decided_entry.position]
                         if spans:
-                            _end_spans(*spans[one.position], decision)
+                            _end_spans(*spans[decided_entry.position], decision)
                     if isinstance(decision, Acknowledge):
-                        report_stored(self._tally, decision, entries, begun)
-                        end(those, None)
+                        report_stored(self._tally, decision, entries, started_at)
+                        end(decided, None)
                         continue
-                    if (answer := _own_retry_decision(decision)) is not None:
-                        (delivery,) = those  # a call is for one event, and no two decisions share its exception
-                        ending = await self._own_retries.ending(delivery, answer)
-                        if ending.cause == DISCARDED:
+                    if (own_decision := _own_retry_decision(decision)) is not None:
+                        (delivery,) = decided  # a call is for one event, and no two decisions share its exception
+                        release = await self._own_retries.prepare_release(delivery, own_decision)
+                        if release.cause == DISCARDED:
                             given_up.append(delivery.delivery_id)
-                        end(those, ending)
+                        end(decided, release)
                         continue
-                    self._report_failures(those, entries, decision, none_applied=self._tally.last_applied_at == applied)
+                    self._report_failures(
+                        decided, entries, decision, none_applied=self._tally.last_applied_at == last_applied_at
+                    )
                     if isinstance(decision.error, Discarded):
                         # A worker can die after a body has given up, and before it has told Orbit. No person would.
                         given_up += [
-                            one.delivery_id for one in those if handed_back_versions(one.event) in CELERY_BODIES
+                            decided_entry.delivery_id
+                            for decided_entry in decided
+                            if handed_back_versions(decided_entry.event) in CELERY_BODIES
                         ]
-                    end(those, _exception_for_sdk(decision))
+                    end(decided, _exception_for_sdk(decision))
             await self._own_retries.discard(given_up)
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
@@ -157,64 +165,72 @@ class DeliveryHandler:
         if isinstance(error, Discarded):
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
             return
-        facts = _error_log_fields(error) | _event_log_fields(entry)
+        fields = _error_log_fields(error) | _event_log_fields(entry)
         if _is_slow_body(entry, error):
-            facts["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
-        for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
+            fields["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
+        is_due_to_outage = (
+            self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
+        )
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
-        if isinstance(decision, Release) and postponed and not for_outage:
+        if isinstance(decision, Release) and postponed and not is_due_to_outage:
             if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
-                facts["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
-            row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
+                fields["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
+            row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
             log_each(__name__, "warning" if decision.delay_s else "debug", "event postponed", [row])
             return
         if decision.uses_attempt:
             self._count_attempt(entry.attempt, budget)
         if isinstance(error, DatabaseError):
-            facts["paused"] = paused
-        quiet = self._adds_nothing(decision.outcome) and entry.attempt < budget
+            fields["paused"] = paused
+        is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
         # It is no error while a deploy runs. If it stays, the quarantine has it, and `status` and the alerts say so.
-        unknown = isinstance(error, HandlerFailed) and error.unknown_type
+        is_unknown_type = isinstance(error, HandlerFailed) and error.unknown_type
         _count_and_log(
-            self._tally, decision.outcome, [entry], level="debug" if quiet else "warning" if unknown else None, **facts
+            self._tally,
+            decision.outcome,
+            [entry],
+            level="debug" if is_repeat else "warning" if is_unknown_type else None,
+            **fields,
         )
         self._keep(delivery_id, entry.event, decision.outcome, error)
 
-    def _adds_nothing(self, outcome: Outcome) -> bool:
+    def _is_outage_already_logged(self, outcome: Outcome) -> bool:
         """Whether to keep an UNAVAILABLE event out of the log, because this outage has already logged one.
 
         The first call in an outage returns false, and remembers the outage.
         """
         if outcome is not Outcome.UNAVAILABLE or not self._queue.health.outage:
             return False
-        logged, self._logged_outage = self._logged_outage, self._queue.health.outages
-        return logged == self._logged_outage
+        logged, self._last_logged_outage = self._last_logged_outage, self._queue.health.outages
+        return logged == self._last_logged_outage
 
     def _count_attempt(self, attempt: int, budget: int) -> None:
         """Record in the metrics how many attempts are left for an event that was not stored."""
         self._tally.attempts_left.add(max(0, budget - attempt))
         self._tally.last_attempts += attempt >= budget
 
-    def _spans(self, deliveries: Sequence[Delivery]) -> list[tuple[tracing.Span, tracing.Span]]:
+    def _start_spans(self, deliveries: Sequence[Delivery]) -> list[tuple[tracing.Span, tracing.Span]]:
         spans = []
-        for one in deliveries:
-            if not isinstance(span := tracing.delivery(one.event, self._subscription_id, one.trace), tracing.Span):
+        for delivery in deliveries:
+            if not isinstance(
+                span := tracing.delivery(delivery.event, self._subscription_id, delivery.trace), tracing.Span
+            ):
                 return []
             with span.resumed():
-                storage = tracing.storage(one.event, table=receiver_inbox.name, consumer_name=self._name)
+                storage = tracing.storage(delivery.event, table=receiver_inbox.name, consumer_name=self._name)
             assert isinstance(storage, tracing.Span)
             spans.append((span, storage))
         return spans
 
 
-def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], begun: float) -> None:
+def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], started_at: float) -> None:
     """Count and log events that are committed. `begun` is a time of `time.monotonic()`."""
-    for one in entries:
-        tally.record_stored(one.event, decision.applied, begun)
+    for entry in entries:
+        tally.record_stored(entry.event, decision.applied, started_at)
         # A worker that has died could log nothing itself.
-        if one.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
-            about = {"task_id": one.event.task_id, "error_code": one.event.error_code, **_event_log_fields(one)}
-            _log.warning("task needs review", **about, todo="decide on the dashboard, or run: receiver tasks")
+        if entry.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
+            fields = {"task_id": entry.event.task_id, "error_code": entry.event.error_code, **_event_log_fields(entry)}
+            _log.warning("task needs review", **fields, todo="decide on the dashboard, or run: receiver tasks")
     _count_and_log(tally, decision.applied.outcome, entries)
 
 
@@ -230,8 +246,8 @@ def _exception_for_sdk(decision: Release | Pause) -> Exception:
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error
-    later = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
-    return later(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
+    retry_class = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
+    return retry_class(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
 
 def _release_cause(decision: Release) -> str | None:
@@ -279,25 +295,25 @@ def _task_log_fields(entry: Entry) -> dict[str, str]:
 
 
 def _count_and_log(
-    tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **facts: Any
+    tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **fields: Any
 ) -> None:
     """Log one line for each event, and count it. Without a `level`, the outcome decides about it."""
     tally.count(outcome, len(entries))
-    word = str(outcome)
+    outcome_name = str(outcome)
     if level is None:
-        passing = outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE}
-        level = "info" if outcome.acknowledged else "warning" if passing else "error"
+        is_transient = outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE}
+        level = "info" if outcome.acknowledged else "warning" if is_transient else "error"
     rows = [
         {
-            "outcome": word,
-            "event_id": one.event.event_id,
-            "task_id": one.event.task_id,
-            "task_version": one.event.task_version,
-            "delivery_attempt": one.attempt,
-            **facts,
-            **_task_log_fields(one),
+            "outcome": outcome_name,
+            "event_id": entry.event.event_id,
+            "task_id": entry.event.task_id,
+            "task_version": entry.event.task_version,
+            "delivery_attempt": entry.attempt,
+            **fields,
+            **_task_log_fields(entry),
         }
-        for one in entries
+        for entry in entries
     ]
     log_each(__name__, level, f"event {outcome}", rows)
 

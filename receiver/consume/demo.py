@@ -55,11 +55,11 @@ class Demo:
         self._lane = lane
         self._store = Store(lane, consumer_name=settings.consumer_name, queue_id=self._queue_id)
         self._interrupted = interrupted
-        self._limit = lease_clock.now() + TIMEOUT_S
+        self._deadline = lease_clock.now() + TIMEOUT_S
         self._task_id = ""
         # The id of the event after its handler has returned, or the error.
         self._handled: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self._repeated: Applied | None = None
+        self._second_result: Applied | None = None
 
     async def run(self) -> tuple[str, str]:
         """Run the whole demo and return its two lines. All values in them were read; none is assumed.
@@ -81,9 +81,9 @@ class Demo:
         if counts.acknowledged != 1 or counts.pending != 0:
             raise DemoFailed(f"the ACK was not confirmed: {counts.acknowledged} confirmed, {counts.pending} pending")
         state, applied_events = await self._read_view(event_id)
-        assert self._repeated is not None
+        assert self._second_result is not None
         paused = await self._client.pause_subscription(subscription_id)
-        duplicate, enabled = str(self._repeated.duplicate).lower(), str(paused.enabled).lower()
+        duplicate, enabled = str(self._second_result.duplicate).lower(), str(paused.enabled).lower()
         return (
             f"task={self._task_id} state={state} inbox_duplicate={duplicate} applied_events={applied_events}",
             f"ack_confirmed={counts.acknowledged} pending={counts.pending} subscription_enabled={enabled}",
@@ -118,9 +118,9 @@ class Demo:
             self._client, subscription_id, self._handle, concurrency=1, prefetch=0, on_invalid=self._refuse_invalid
         )
         running = asyncio.create_task(consumer.run(), name="demo-consumer")
-        ends: set[asyncio.Future[Any]] = {running, self._handled}
+        awaited: set[asyncio.Future[Any]] = {running, self._handled}
         try:
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await consumer.stop(DRAIN_S)
             await asyncio.wait({running})
@@ -145,14 +145,16 @@ class Demo:
         if event.task_id != self._task_id:
             raise DemoFailed(f"received an event of another task, {event.task_id}; use a queue that nobody else uses")
         first = await self._store_once(delivery)
-        self._repeated = await self._store_once(delivery)
-        _log.info("stored twice", event_id=event.event_id, first=str(first.outcome), then=str(self._repeated.outcome))
-        if not first.applied or not self._repeated.duplicate:
-            raise DemoFailed(f"the event was {first.outcome}, then {self._repeated.outcome}")
+        self._second_result = await self._store_once(delivery)
+        _log.info(
+            "stored twice", event_id=event.event_id, first=str(first.outcome), then=str(self._second_result.outcome)
+        )
+        if not first.applied or not self._second_result.duplicate:
+            raise DemoFailed(f"the event was {first.outcome}, then {self._second_result.outcome}")
         return event.event_id
 
     async def _store_once(self, delivery: Delivery) -> Applied:
-        deadline = min(self._limit, lease_clock.from_monotonic(delivery.deadline))
+        deadline = min(self._deadline, lease_clock.from_monotonic(delivery.deadline))
         async with InboxQueue(self._store, draining=self._interrupted) as queue:
             return await queue.apply(delivery.event, deadline=deadline)
 

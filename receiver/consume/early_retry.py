@@ -89,7 +89,7 @@ class EarlyRetry:
         self._queue = queue
         self._tally = tally
         self._admission = admission
-        self._for_others: set[str] = set()
+        self._requests_for_others: set[str] = set()
         """The requests whose function this process lacks, so that it reads their events only once."""
 
     async def start(self) -> None:
@@ -99,7 +99,7 @@ class EarlyRetry:
         """
         with suppress(OrbitError):
             failures = await self._client.list_failures(self._subscription_id)
-            causes = [one.cause for one in failures.causes if one.waiting]
+            causes = [group.cause for group in failures.causes if group.waiting]
             if RETRYING not in causes:
                 await self._make_due(None)
                 return
@@ -113,7 +113,7 @@ class EarlyRetry:
             if self._queue.has_handler:
                 every_s = EMBEDDED_TAKE_OVER_INTERVAL_S if embedded else TAKE_OVER_INTERVAL_S
                 group.create_task(self._keep_taking_over(every_s), name="receiver-take-over")
-            await self._keep_trying_causes()
+            await self._keep_probing_causes()
         raise AssertionError("both loops only end with an exception")
 
     async def follow_requests(self, draining: asyncio.Event) -> Never:
@@ -123,7 +123,7 @@ class EarlyRetry:
             if not self._queue.health.outage:
                 # The request stays, and other lines report an outage, a restore or a missing table.
                 with suppress(DatabaseError, OrbitError):
-                    await self._take_requests(draining)
+                    await self._process_requests(draining)
 
     async def _keep_taking_over(self, every_s: float) -> Never:
         """Try each event once that a receiver has refused for its type, if this one knows the type."""
@@ -131,85 +131,95 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the other loop reports what does not pass
-                kept = (
+                open_ids = (
                     set()
                     if self._queue.health.outage
                     else await if_migrated(self._quarantine.open_delivery_ids()) or set()
                 )
-                seen = kept - await self._take_over(kept - seen)
+                seen = open_ids - await self._take_over(open_ids - seen)
 
     async def _take_over(self, delivery_ids: set[str]) -> set[str]:
         """Look at these entries of the quarantine. Return those that could not be decided now."""
         if not delivery_ids:
             return set()
-        unknown = {
-            one.event_id: one.delivery_id
-            for one in await self._quarantine.list_open(2 * MAX_EVENTS)
+        delivery_by_event = {
+            entry.event_id: entry.delivery_id
+            for entry in await self._quarantine.list_open(2 * MAX_EVENTS)
             # This is a stored format: in all releases, a detail begins with the class of the exception. The row may be
             # an older release's, which would not fill a column of its own.
-            if one.delivery_id in delivery_ids and one.event_id and one.detail.startswith(NoRoute.__name__)
+            if entry.delivery_id in delivery_ids and entry.event_id and entry.detail.startswith(NoRoute.__name__)
         }
-        if not unknown:
+        if not delivery_by_event:
             return set()
         if await self._is_paused():
-            return set(unknown.values())
-        discarded = await discarded_in_orbit(self._client, self._subscription_id, unknown.values())
-        wanted, undecided = [name for name in unknown if unknown[name] not in discarded], set()
-        for at in range(0, len(wanted), TAKE_OVER_BATCH_SIZE):
-            read = fetch_events(self._client, self._subscription_id, wanted[at : at + TAKE_OVER_BATCH_SIZE])
+            return set(delivery_by_event.values())
+        discarded = await discarded_in_orbit(self._client, self._subscription_id, delivery_by_event.values())
+        event_ids, undecided = (
+            [event_id for event_id in delivery_by_event if delivery_by_event[event_id] not in discarded],
+            set(),
+        )
+        for start in range(0, len(event_ids), TAKE_OVER_BATCH_SIZE):
+            events = fetch_events(self._client, self._subscription_id, event_ids[start : start + TAKE_OVER_BATCH_SIZE])
             for event_id, decision in (
-                await self._try([one async for one in read if self._queue.knows_task_type(one)])
+                await self._try_to_store([event async for event in events if self._queue.knows_task_type(event)])
             ).items():
                 if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
-                    undecided.add(unknown[event_id])
+                    undecided.add(delivery_by_event[event_id])
         return undecided
 
-    async def _keep_trying_causes(self) -> Never:
+    async def _keep_probing_causes(self) -> Never:
         """Try one failed event of each cause every PROBE_INTERVAL_S seconds, and copy Orbit's discards into the quarantine."""
-        failing = True
+        has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
             try:
                 # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
-                kept = await if_migrated(self._quarantine.open_delivery_ids())
-                failing = (failing or kept != set()) and await self._round()
-                if kept:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
-                    await self._quarantine.discard(*await discarded_in_orbit(self._client, self._subscription_id, kept))
+                open_ids = await if_migrated(self._quarantine.open_delivery_ids())
+                has_failures = (has_failures or open_ids != set()) and await self._probe_causes()
+                if open_ids:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
+                    await self._quarantine.discard(
+                        *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
+                    )
             except (OrbitError, DatabaseError) as error:
                 if isinstance(error, OrbitError) and not error.temporary:  # other lines report an outage
                     _log.warning("failed events not tried early", reason=str(error))
 
-    async def _round(self) -> bool:
+    async def _probe_causes(self) -> bool:
         """Try one event of each cause. Return whether any were waiting."""
         failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
-        causes_now = failures.causes if failures else []
-        groups = [one for one in causes_now if one.waiting and one.cause not in {DISCARDED, RETRYING}]
+        all_groups = failures.causes if failures else []
+        groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]
         if not groups or self._queue.health.outage:
             return bool(groups)
         if await self._is_paused():
             return True
-        causes = {one.event_id: one.cause for one in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))}
-        events = [one async for one in fetch_events(self._client, self._subscription_id, list(causes))]
-        for event_id, decision in (await self._try(events, largest_group=1)).items():
+        cause_by_event = {
+            group.event_id: group.cause for group in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))
+        }
+        events = [event async for event in fetch_events(self._client, self._subscription_id, list(cause_by_event))]
+        for event_id, decision in (await self._try_to_store(events, largest_group=1)).items():
             if isinstance(decision, Acknowledge):
-                await self._make_due(causes[event_id])
+                await self._make_due(cause_by_event[event_id])
         return True
 
-    async def _try(self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE) -> dict[str, FinalDecision]:
+    async def _try_to_store(
+        self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE
+    ) -> dict[str, FinalDecision]:
         """Store events without their deliveries. Return the decisions by the events' ids."""
-        begun, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
+        started_at, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
         entries = [
-            QueueEntry(event=one, deadline=deadline, low_priority=True, largest_group=largest_group) for one in events
+            QueueEntry(event=event, deadline=deadline, low_priority=True, largest_group=largest_group)
+            for event in events
         ]
-        found: dict[str, FinalDecision] = {}
+        decision_by_event: dict[str, FinalDecision] = {}
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
                 if isinstance(decision, Acknowledge):
-                    report_stored(self._tally, decision, decided, begun)
+                    report_stored(self._tally, decision, decided, started_at)
                 elif isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
                     self._tally.record_handler_failure(decision.error.cause, new=False)
-                found |= {one.event.event_id: decision for one in decided}
-        return found
+                decision_by_event |= {entry.event.event_id: decision for entry in decided}
+        return decision_by_event
 
     async def _is_paused(self) -> bool:
         """Whoever pauses a subscription expects that nothing is stored, so each kind of retry asks first."""
@@ -219,37 +229,37 @@ class EarlyRetry:
         if count := await self._client.retry_failed(self._subscription_id, cause=cause):
             _log.info("failed events are due", count=count, cause=cause)
 
-    async def _take_requests(self, draining: asyncio.Event) -> None:
+    async def _process_requests(self, draining: asyncio.Event) -> None:
         for_others = set()
         async for delivery_id in self._quarantine.requested_retries():
             if draining.is_set():
                 return
-            if delivery_id in self._for_others:
+            if delivery_id in self._requests_for_others:
                 for_others.add(delivery_id)
             elif await self._is_paused():
                 return
-            elif (found := await self._quarantine.read(delivery_id)) is not None:
-                entry, event = found[0], _parse_event(found[1])
+            elif (row := await self._quarantine.read(delivery_id)) is not None:
+                entry, event = row[0], _parse_event(row[1])
                 if not self._has_function(entry, event):
                     for_others.add(delivery_id)
                 elif await self._quarantine.take_request(delivery_id, REQUEST_LEASE_S, self._admission.check):
-                    await self._carry_out(entry, event)
-        self._for_others = for_others
+                    await self._run_requested_retry(entry, event)
+        self._requests_for_others = for_others
 
     def _has_function(self, entry: QuarantineEntry, event: Event | str) -> bool:
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
         return isinstance(event, str) or self._queue.knows_task_type(event)
 
-    async def _carry_out(self, entry: QuarantineEntry, event: Event | str) -> None:
+    async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | str) -> None:
         try:
             with self._admission.requested(entry.event_id):
                 applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
         except EventRefused as error:
-            await self._refuse(entry, event, error.outcome, error)
+            await self._record_refusal(entry, event, error.outcome, error)
         except Undecided as error:
             if error.outcome is Outcome.INVALID:
-                await self._refuse(entry, event, error.outcome, error.failure)
+                await self._record_refusal(entry, event, error.outcome, error.failure)
             else:
                 _log.warning(
                     "requested retry postponed", **_log_fields(entry), reason=str(error), delay_s=REQUEST_LEASE_S
@@ -258,14 +268,16 @@ class EarlyRetry:
             raise
         except Exception as error:  # noqa: BLE001 - it would end every worker in turn; its text can contain secrets
             unexpected = Exception(f"unexpected {class_name(error)} at {line_of(error)}")
-            await self._refuse(entry, event, Outcome.UNAVAILABLE, unexpected)
+            await self._record_refusal(entry, event, Outcome.UNAVAILABLE, unexpected)
         else:
             if applied is not None:
                 _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
-                await self._tell_orbit(entry)
+                await self._request_redelivery(entry)
                 await self._quarantine.end_request(entry.delivery_id)
 
-    async def _refuse(self, entry: QuarantineEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
+    async def _record_refusal(
+        self, entry: QuarantineEntry, event: Event | str, outcome: Outcome, error: Exception
+    ) -> None:
         """Record the new cause, which ends the request. A discarded event stays so, and is not announced again."""
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
         if entry.has_given_up:
@@ -276,15 +288,19 @@ class EarlyRetry:
         )
         await self._quarantine.keep(refused, even_if_full=True)
 
-    async def _tell_orbit(self, entry: QuarantineEntry) -> None:
+    async def _request_redelivery(self, entry: QuarantineEntry) -> None:
         """Have a stored event delivered again, because only that acknowledges it."""
         client, subscription_id = self._client, self._subscription_id
         try:
             if entry.delivery_id == entry.event_id:
                 await results.note_replayed(client, subscription_id, [entry.delivery_id])
             else:
-                found = await results.find_deliveries(client, subscription_id, [entry.delivery_id])
-                live = [one for one in found if one.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}]
+                deliveries = await results.find_deliveries(client, subscription_id, [entry.delivery_id])
+                live = [
+                    delivery
+                    for delivery in deliveries
+                    if delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
+                ]
                 await results.redeliver(client, subscription_id, live, attempts=1)
         except OrbitError as error:
             if error.temporary:

@@ -37,26 +37,31 @@ class OwnRetries:
         self._client = client
         self._quarantine = quarantine
 
-    async def ending(self, delivery: Delivery, answer: Retrying | GivingUp) -> NeverAtOnce:
+    async def prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it."""
-        event, error = delivery.event, answer.error
+        event, error = delivery.event, decision.error
         failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, GIVEN_UP_SUFFIX, error)
-        about = {"event_id": event.event_id, "key": event.key, "handler": event.handler, "attempt": delivery.attempt}
-        if isinstance(answer, Retrying):
-            _log.info("task will be tried again", **about, delay_s=answer.delay_s, reason=failure.signature)
-            await self._make_room(delivery)
-            return NeverAtOnce(answer.delay_s, cause=RETRYING)
+        log_fields = {
+            "event_id": event.event_id,
+            "key": event.key,
+            "handler": event.handler,
+            "attempt": delivery.attempt,
+        }
+        if isinstance(decision, Retrying):
+            _log.info("task will be tried again", **log_fields, delay_s=decision.delay_s, reason=failure.signature)
+            await self._grant_attempts_if_needed(delivery)
+            return NeverAtOnce(decision.delay_s, cause=RETRYING)
         try:
             refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
-            await self._quarantine.give_up(delivery.delivery_id, event, answer.end)
+            await self._quarantine.give_up(delivery.delivery_id, event, decision.end)
         except DatabaseError as problem:
-            _log.warning("failure of a task not recorded", **about, reason=str(problem))
+            _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))
             return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
-        _log.error("task has failed for good", **about, reason=failure.signature, **details(error))
+        _log.error("task has failed for good", **log_fields, reason=failure.signature, **details(error))
         return NeverAtOnce(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
 
-    async def _make_room(self, delivery: Delivery) -> None:
+    async def _grant_attempts_if_needed(self, delivery: Delivery) -> None:
         """The task may have more tries than the subscription has attempts."""
         if delivery.attempt < delivery.attempt_budget:
             return

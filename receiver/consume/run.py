@@ -121,29 +121,29 @@ async def consume(
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
-        Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probing,
-        Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as keeping,
+        Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probe_lane,
+        Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as quarantine_lane,
         AsyncExitStack() as stack,
     ):
-        probe = Probe(probing, **admission.for_store)
+        probe = Probe(probe_lane, **admission.for_store)
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
-        at_once = min(transactions, settings.max_concurrent_calls or transactions)
+        concurrency = min(transactions, settings.max_concurrent_calls or transactions)
         queue = InboxQueue(
             store,
-            at_once,
+            concurrency,
             draining=shutdown.drain,
             find_discarded=quarantine.discarded_among,
-            observer=_apply_back_pressure(settings.handler, at_once),
+            observer=_apply_back_pressure(settings.handler, concurrency),
         )
         await stack.enter_async_context(queue)
-        keeper = QuarantineWriter(Quarantine(keeping, **settings.scope))
-        await stack.enter_async_context(keeper.running())
+        quarantine_writer = QuarantineWriter(Quarantine(quarantine_lane, **settings.scope))
+        await stack.enter_async_context(quarantine_writer.running())
         tally = Tally()
         handler = DeliveryHandler(
             queue,
             tally,
-            keeper.keep,
+            quarantine_writer.keep,
             own_retries=OwnRetries(client, quarantine),
             name=settings.consumer_name,
             subscription_id=settings.subscription_id,
@@ -159,20 +159,20 @@ async def consume(
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
         )
-        early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally, admission=admission)
-        check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        early_retry = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally, admission=admission)
+        loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         relay = Relay(
             client,
             lanes,
-            _nothing_removed if settings.embedded else check.permanent_losses.removed_until,
+            _nothing_removed if settings.embedded else loss_check.permanent_losses.removed_until,
             shutdown.drain,
             _blocked_rows_check(client, lanes, settings, admission),
             is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
-        tables_fit = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
-        recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
-        loss = LossWatch(
-            check,
+        check_tables = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
+        recovery = Recovery(client, lanes, settings, admission, fence, queue.health, check_tables)
+        loss_watch = LossWatch(
+            loss_check,
             lanes,
             recovery.replay_missing if settings.replays_automatically else None,
             recovery.before_check,
@@ -180,14 +180,14 @@ async def consume(
             on_complete=fence.note_complete,
             on_loss=recovery.check_loss if settings.replays_automatically else None,
         )
-        stack.push_async_callback(loss.close)
+        stack.push_async_callback(loss_watch.close)
         monitor = Monitor(
-            loss=loss,
+            loss=loss_watch,
             relay=relay,
             consumer=consumer,
             store=store,
             quarantine=quarantine,
-            keeper=keeper,
+            keeper=quarantine_writer,
             lanes=lanes,
             database=queue.health,
             tally=tally,
@@ -200,11 +200,11 @@ async def consume(
         if http is not None:
             await stack.enter_async_context(monitoring(http, monitor.pages))
         if page is not None:
-            bound = await stack.enter_async_context(page(settings, client, monitor))
-            _log.info("page", url=f"http://{bound}/")
+            address = await stack.enter_async_context(page(settings, client, monitor))
+            _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
         checked = await shutdown.unless(_run_startup_checks(client, settings, probe, admission, retention))
-        if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
+        if not (checked and await shutdown.unless(loss_watch.start()) and await shutdown.unless(early_retry.start())):
             _log.info("stopped before any delivery was taken")
             return
         _log.info(
@@ -218,21 +218,21 @@ async def consume(
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
                 mistakes = keep_recording_mistakes(settings.mistakes, lanes, settings.scope)
-                raising = fence.follow_storing(lanes)
-                watches = [
+                fence_updates = fence.follow_storing(lanes)
+                background_loops = [
                     outages,
-                    early.run(embedded=settings.embedded),
-                    early.follow_requests(shutdown.drain),
+                    early_retry.run(embedded=settings.embedded),
+                    early_retry.follow_requests(shutdown.drain),
                     mistakes,
                     relay.run(),
                     relay.leadership.run(allowance, shutdown.drain),
-                    raising,
+                    fence_updates,
                     allowance.close_spare(),
                 ]
                 if applies_retention:
-                    remover = RetentionJob(client, lanes, settings, fence.check, admission.earlier_names)
-                    watches.append(remover.run(retention))
-                await _run(consumer, relay, watches, shutdown)
+                    retention_job = RetentionJob(client, lanes, settings, fence.check, admission.earlier_names)
+                    background_loops.append(retention_job.run(retention))
+                await _run(consumer, relay, background_loops, shutdown)
         finally:
             _log_totals(consumer.counts, tally.outcomes)
 
@@ -280,8 +280,8 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
                 error.status in UNAVAILABLE_STATUSES if isinstance(error, HTTPError | InvalidResponse) else has_answered
             ):
                 raise
-            asked_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
-            delay_s = asked_s + reconnect_delay(failures, random.random())  # noqa: S311 - spreads retries, guards nothing
+            retry_after_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
+            delay_s = retry_after_s + reconnect_delay(failures, random.random())  # noqa: S311 - spreads retries, guards nothing
             reason = error.reason if isinstance(error, InvalidResponse) else str(error)
         failures += 1
         _log.warning("Orbit is not available yet", reason=reason, delay_s=round(delay_s, 3))
@@ -318,8 +318,8 @@ async def _nothing_removed() -> None:
 def _name_in_log(handler: OnResult | None) -> str:
     if handler is None:
         return "none"
-    named = type(handler) if isinstance(handler, Router) else called(handler)
-    return named.__qualname__.removesuffix(".__call__")
+    definition = type(handler) if isinstance(handler, Router) else called(handler)
+    return definition.__qualname__.removesuffix(".__call__")
 
 
 async def _run_startup_checks(
@@ -344,7 +344,7 @@ async def _run_startup_checks(
 async def _pause_in_outages(
     health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
 ) -> Never:
-    async def passes(in_doubt: Event | None, probes: int) -> bool:
+    async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
         # The fence must learn of a missing database, and of a replay. The probe then reports what is wrong.
         with suppress(DatabaseError):
             await advance_fence()
@@ -353,30 +353,30 @@ async def _pause_in_outages(
     while True:
         await health.until_outage(partial(store.recorded, ()))
         consumer.pause()
-        await health.until_available(passes)
+        await health.until_available(is_outage_over)
         consumer.resume()
 
 
 async def _run(
-    consumer: EventConsumer, relay: Relay, watches: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
+    consumer: EventConsumer, relay: Relay, background_loops: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
 ) -> None:
     """Run the consumer, and the tasks that watch and stop it. All of them end before this returns."""
     # A watch only ends with an exception. The consumer must then end too, because nothing might resume it.
-    needed = [asyncio.create_task(one, name="receiver-watch") for one in watches]
+    background_tasks = [asyncio.create_task(loop, name="receiver-watch") for loop in background_loops]
     running = asyncio.create_task(consumer.run(), name="receiver-consumer")
     stopping = [
         asyncio.create_task(_stop_on_signal(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
         asyncio.create_task(_stop_on_signal(shutdown.hard, consumer, 0), name="receiver-hard-stop"),
     ]
     try:
-        await asyncio.wait({running, *needed}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({running, *background_tasks}, return_when=asyncio.FIRST_COMPLETED)
         if running.done() and not shutdown.hard.is_set():
             await relay.finish()
     finally:
-        for task in (running, *needed, *stopping):
+        for task in (running, *background_tasks, *stopping):
             task.cancel()
-        await asyncio.wait({running, *needed, *stopping})
-    for task in (*needed, running):
+        await asyncio.wait({running, *background_tasks, *stopping})
+    for task in (*background_tasks, running):
         if not task.cancelled():
             await task
 

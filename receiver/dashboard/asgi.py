@@ -77,18 +77,18 @@ class _Dashboard:
         if scope["type"] != "http":
             return
         separate_loops()  # under gevent, a WSGI adapter's loop would otherwise seem to run in our threads too
-        match await self._decide(Request(scope)):  # without `receive`, it cannot use up the form
+        match await self._call_authorize(Request(scope)):  # without `receive`, it cannot use up the form
             case Response() as response:
                 pass
             case (str(user), "view" | "change" as permission) if user.strip():
                 response = await self._respond(Request(scope, receive), user, may_change=permission == "change")
-            case wrong:
-                if wrong is not None or self._authorize is None:
-                    _log.error("dashboard cannot authorize", returned=type(wrong).__name__, todo=_AUTHORIZE_ADVICE)
+            case decision:
+                if decision is not None or self._authorize is None:
+                    _log.error("dashboard cannot authorize", returned=type(decision).__name__, todo=_AUTHORIZE_ADVICE)
                 response = _text_response(HTTPStatus.FORBIDDEN, _NO_ACCESS)
         await response(scope, receive, send)
 
-    async def _decide(self, request: Request) -> object:
+    async def _call_authorize(self, request: Request) -> object:
         """The function's exceptions reach the application, whose handlers turn an HTTPException into its response."""
         if self._authorize is None:
             return None
@@ -101,11 +101,11 @@ class _Dashboard:
         if request.method not in _METHODS:
             return Response(None, HTTPStatus.METHOD_NOT_ALLOWED, {**_HEADERS, "Allow": ", ".join(_METHODS)})
         path, root = request.scope["path"], request.scope.get("root_path", "").rstrip("/")
-        last = path.rpartition("/")[2]
+        last_segment = path.rpartition("/")[2]
         if root and path == root:  # the pages' relative links need the slash
-            return RedirectResponse(f"./{quote(last)}/", headers=_HEADERS)
+            return RedirectResponse(f"./{quote(last_segment)}/", headers=_HEADERS)
         # With `FastAPI(root_path=...)`, the root has a proxy's prefix that the path lacks.
-        page = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last
+        page = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last_segment
         if page in frame.STATIC_FILES:  # these must not wait behind pages during an outage
             return _to_response(await run_in_threadpool(frame.static_file, page))
 
@@ -113,7 +113,7 @@ class _Dashboard:
         form = await _read_form(request, token) if is_post else {}
         if isinstance(form, Response):
             return form
-        visit = PageRequest(
+        page_request = PageRequest(
             path=page,
             fields={**request.query_params, **form},
             is_post=is_post,
@@ -122,21 +122,23 @@ class _Dashboard:
             read_only_reason=_NO_BUTTONS,
             csrf=(CSRF_FIELD, token),
         )
-        response = await asyncio.wrap_future(_thread_pool(os.getpid()).submit(self._make_page, visit, time.monotonic()))
+        response = await asyncio.wrap_future(
+            _thread_pool(os.getpid()).submit(self._make_page, page_request, time.monotonic())
+        )
         response.headers["Set-Cookie"] = csrf.cookie_with(token, is_https=request.scope.get("scheme") == "https")
         return response
 
-    def _make_page(self, visit: PageRequest, queued_at: float) -> Response:
+    def _make_page(self, page_request: PageRequest, queued_at: float) -> Response:
         from receiver.dashboard import hosted  # it loads most of the receiver
 
-        found = hosted.respond(visit, self._variables, waited_s=time.monotonic() - queued_at)
-        for change in visit.change_log:
-            _log.info("dashboard action", by=visit.user, change=change)
-        if isinstance(found, str):
-            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, found)
-        return _to_response(found if isinstance(found, Page) else frame.render_in_frame(found))
+        page = hosted.respond(page_request, self._read_environment, waited_s=time.monotonic() - queued_at)
+        for change in page_request.change_log:
+            _log.info("dashboard action", by=page_request.user, change=change)
+        if isinstance(page, str):
+            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, page)
+        return _to_response(page if isinstance(page, Page) else frame.render_in_frame(page))
 
-    def _variables(self) -> dict[str, str]:
+    def _read_environment(self) -> dict[str, str]:
         """These are read for each request, because a factory can configure its Celery app after mounting this one."""
         celery = getattr(self._app, "celery", self._app)  # an App has a Celery app or None
         if celery is None:

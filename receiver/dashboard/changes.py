@@ -51,9 +51,9 @@ async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence
 
     Raises OrbitError and DatabaseError. `changed` then has those of which it is known.
     """
-    allowed = [one for one in tasks if decision.action in one.status.actions]
+    allowed = [task for task in tasks if decision.action in task.status.actions]
     in_orbit, with_result, in_outbox = (
-        [one for one in allowed if one.status.place is place]
+        [task for task in allowed if task.status.place is place]
         for place in (Location.ORBIT, Location.RESULT, Location.OUTBOX)
     )
     await _change_runs(reader, decision, in_orbit, changed)
@@ -62,10 +62,10 @@ async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence
 
 
 async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
-    left = iter(tasks)
+    remaining = iter(tasks)
 
-    async def take_turns() -> None:
-        for task in left:
+    async def change_remaining() -> None:
+        for task in remaining:
             try:
                 if await _change_run(reader, decision, task):
                     changed.append(task)
@@ -76,7 +76,7 @@ async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[T
     try:
         async with asyncio.TaskGroup() as group:
             for _ in range(MAX_CONCURRENT_CALLS):
-                group.create_task(take_turns())
+                group.create_task(change_remaining())
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
 
@@ -105,7 +105,7 @@ def _resolve_request(decision: Decision) -> ResolveTask:
 
 
 async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
-    by_delivery = {_delivery_id(one): one for one in tasks}
+    by_delivery = {_delivery_id(task): task for task in tasks}
     if not by_delivery:
         return []
     change = retry_results if action is Action.RETRY else discard_results
@@ -123,17 +123,17 @@ def _delivery_id(task: Task) -> str:
 
 async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
     queue_id = reader.settings.credentials.queue_id
-    entries = {one.ref: one.facts.unsent.entry for one in tasks if one.facts.unsent}
+    entries = {task.ref: task.facts.unsent.entry for task in tasks if task.facts.unsent}
     waiting, refused, blocked = (
-        [one for one in tasks if entries[one.ref].state == state]
+        [task for task in tasks if entries[task.ref].state == state]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.BLOCKED)
     )
     await _revoke(reader, waiting)
     outbox = Outbox(reader.lanes, queue_id)
-    await (outbox.retry if action is Action.RETRY else outbox.discard)([entries[one.ref] for one in refused])
+    await (outbox.retry if action is Action.RETRY else outbox.discard)([entries[task.ref] for task in refused])
     end_waiting = repairs.start if action is Action.START else repairs.discard
-    released = [one for one in blocked if one.facts.flow and await end_waiting(reader.lanes, one.facts.flow.join)]
-    await repairs.check_soon(reader.lanes, [entries[one.ref].key for one in (*refused, *released)], queue_id)
+    released = [task for task in blocked if task.facts.flow and await end_waiting(reader.lanes, task.facts.flow.join)]
+    await repairs.check_soon(reader.lanes, [entries[task.ref].key for task in (*refused, *released)], queue_id)
     return [*waiting, *refused, *released]
 
 
@@ -141,10 +141,10 @@ async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
     """A relay may be sending the row at this moment, so only a revocation is certain. It also tells Celery."""
     queue_id = reader.settings.credentials.queue_id
     targets = sorted(
-        revocations.make_target("id", one.labels.get(ID_LABEL, ""))
-        if one.call
-        else revocations.make_target("key", one.id)
-        for one in tasks
+        revocations.make_target("id", task.labels.get(ID_LABEL, ""))
+        if task.call
+        else revocations.make_target("key", task.id)
+        for task in tasks
     )
-    if asked := [(_REVOKE, revocations.insert_parameters(one, queue_id)) for one in targets]:
-        await reader.lanes.run(lambda tx: tx.together(*asked), budget_s=CALL_TIMEOUT_S)
+    if statements := [(_REVOKE, revocations.insert_parameters(target, queue_id)) for target in targets]:
+        await reader.lanes.run(lambda tx: tx.together(*statements), budget_s=CALL_TIMEOUT_S)

@@ -55,24 +55,24 @@ COUNT_FIELDS: Final = ("changed", "stopping")
 _log: Final = get_logger(__name__)
 
 
-async def change_tasks(reader: TaskReader, visit: PageRequest) -> Content | Page:
+async def change_tasks(reader: TaskReader, request: PageRequest) -> Content | Page:
     """Ask, or with `confirmed` act. The tasks are those that the fields name, or with `all` those of a list."""
-    fields = visit.fields
+    fields = request.fields
     if (action := parse_choice(fields, "do", Action)) is None:
         raise InvalidValue("do", "must name an action")
     refs = [name for name in fields if is_ref(name)][:FOUND_MAX]
     if not refs and "all" not in fields:
         raise InvalidValue("The selection", "is empty; tick the tasks that you mean")
-    if not (visit.is_post and "confirmed" in fields):
+    if not (request.is_post and "confirmed" in fields):
         return await _confirmation_page(reader, action, refs, fields)
     try:
         decision = _parse_decision(fields, action)
     except InvalidValue as error:
-        return await _confirmation_page(reader, action, refs, fields, mistake=str(error))
+        return await _confirmation_page(reader, action, refs, fields, form_error=str(error))
     if not refs:
-        return await _continue_bulk_change(reader, visit, decision)
-    tasks = [one for one in await reader.by_refs(refs) if _matches_confirmation(one, fields)]
-    counts = await _apply_and_record(reader, visit, decision, tasks)
+        return await _continue_bulk_change(reader, request, decision)
+    tasks = [task for task in await reader.tasks_by_refs(refs) if _matches_confirmation(task, fields)]
+    counts = await _apply_and_record(reader, request, decision, tasks)
     return _redirect_when_done(fields, action, counts, len(refs), refs)
 
 
@@ -82,52 +82,61 @@ def _matches_confirmation(task: Task, fields: Mapping[str, str]) -> bool:
 
 
 async def _confirmation_page(
-    reader: TaskReader, action: Action, refs: Sequence[str], fields: Mapping[str, str], mistake: str = ""
+    reader: TaskReader, action: Action, refs: Sequence[str], fields: Mapping[str, str], form_error: str = ""
 ) -> Content:
     conditions = pick_conditions(fields)
     if refs:
-        found, is_complete = await reader.by_refs(refs), True
-        carried = {one.ref: one.status.state.value for one in found if action in one.status.actions}
+        selected, is_complete = await reader.tasks_by_refs(refs), True
+        hidden_fields = {task.ref: task.status.state.value for task in selected if action in task.status.actions}
     else:
-        wanted = parse_filter(fields, reader.now)
-        wanted = replace(wanted, until=min(wanted.until or reader.now, reader.now))
-        found, is_complete = await _collect_tasks(reader, wanted)
+        task_filter = parse_filter(fields, reader.now)
+        task_filter = replace(task_filter, until=min(task_filter.until or reader.now, reader.now))
+        selected, is_complete = await _collect_tasks(reader, task_filter)
         # As times, so that the list means the same tasks however long the change takes.
-        times = {"first": wanted.since and format_time(wanted.since), "last": format_time(wanted.until or reader.now)}
-        carried = {"all": "on", **{name: at for name, at in times.items() if at}}
-    tasks = [one for one in found if action in one.status.actions]
+        times = {
+            "first": task_filter.since and format_time(task_filter.since),
+            "last": format_time(task_filter.until or reader.now),
+        }
+        hidden_fields = {"all": "on", **{name: at for name, at in times.items() if at}}
+    tasks = [task for task in selected if action in task.status.actions]
     values = {
         "action": action,
-        "mistake": mistake,
+        "form_error": form_error,
         "count": len(tasks),
         "is_complete": is_complete,
-        "left_out": max(len(refs), len(found)) - len(tasks),
-        "has_results": any(one.status.place is Location.RESULT for one in tasks),
-        "has_others": any(one.status.place is not Location.RESULT for one in tasks),
-        "effects": Counter(one.status.effect for one in tasks if one.status.effect),
-        "tasks": sorted(tasks, key=lambda one: one.status.effect is None)[:MAX_TASKS_SHOWN],
+        "left_out": max(len(refs), len(selected)) - len(tasks),
+        "has_results": any(task.status.place is Location.RESULT for task in tasks),
+        "has_others": any(task.status.place is not Location.RESULT for task in tasks),
+        "effects": Counter(task.status.effect for task in tasks if task.status.effect),
+        "tasks": sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN],
         "conditions": {} if refs else conditions,
-        "carried": {**conditions, **carried, "do": action, "back": fields.get("back", ""), "of": fields.get("of", "")}
+        "hidden_fields": {
+            **conditions,
+            **hidden_fields,
+            "do": action,
+            "back": fields.get("back", ""),
+            "of": fields.get("of", ""),
+        }
         | ({"total": str(len(tasks))} if is_complete else {}),
         "back": _back_link(fields, refs),
     }
-    return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if mistake else HTTPStatus.OK)
+    return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if form_error else HTTPStatus.OK)
 
 
-async def _collect_tasks(reader: TaskReader, wanted: TaskFilter) -> tuple[list[Task], bool]:
+async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter) -> tuple[list[Task], bool]:
     """Return the tasks that are found in time, and whether these are all."""
-    stop, tasks, positions = time.monotonic() + REQUEST_BUDGET_S, [], None
-    while positions is None or (positions and time.monotonic() < stop):
-        page = await read_page(reader, wanted, FOUND_MAX, positions, within_s=stop - time.monotonic())
+    deadline, tasks, cursors = time.monotonic() + REQUEST_BUDGET_S, [], None
+    while cursors is None or (cursors and time.monotonic() < deadline):
+        page = await read_page(reader, task_filter, FOUND_MAX, cursors, within_s=deadline - time.monotonic())
         tasks += page.tasks
-        positions = page.next
-    return tasks, not positions
+        cursors = page.next
+    return tasks, not cursors
 
 
 def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
     if action is not Action.RESOLVE:
         return Decision(action)
-    outcomes = {one.value.lower(): one for one in Resolution}
+    outcomes = {resolution.value.lower(): resolution for resolution in Resolution}
     if (outcome := outcomes.get(fields.get("outcome", ""))) is None:
         raise InvalidValue("The outcome", "must be chosen")
     value = fields.get("value", "").strip() if outcome is Resolution.SUCCEEDED else ""
@@ -138,41 +147,41 @@ def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
     return Decision(action, outcome, parse_text(fields, "note").strip(), "" if is_none else value)
 
 
-async def _continue_bulk_change(reader: TaskReader, visit: PageRequest, decision: Decision) -> Content | Page:
-    fields = visit.fields
+async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decision: Decision) -> Content | Page:
+    fields = request.fields
     if not fields.get("last"):
         raise InvalidValue("The form", "must be that of the question before")
-    wanted = parse_filter({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
-    positions, counts = parse_cursors(fields), Counter({name: parse_count(fields, name) for name in COUNT_FIELDS})
-    stop, trouble = time.monotonic() + REQUEST_BUDGET_S, None
+    task_filter = parse_filter({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
+    cursors, counts = parse_cursors(fields), Counter({name: parse_count(fields, name) for name in COUNT_FIELDS})
+    deadline, interruption = time.monotonic() + REQUEST_BUDGET_S, None
     try:
         while True:
-            page = await read_page(reader, wanted, BATCH_SIZE, positions)
-            counts += await _apply_and_record(reader, visit, decision, page.tasks)
-            positions = page.next
-            if not positions or time.monotonic() >= stop:
+            page = await read_page(reader, task_filter, BATCH_SIZE, cursors)
+            counts += await _apply_and_record(reader, request, decision, page.tasks)
+            cursors = page.next
+            if not cursors or time.monotonic() >= deadline:
                 break
     except (OrbitError, DatabaseError) as error:
-        trouble = explain_error(error)
-    if positions is not None and not positions:
+        interruption = explain_error(error)
+    if cursors is not None and not cursors:
         return _redirect_when_done(fields, decision.action, counts, parse_count(fields, "total"), [])
     progress = {
-        "from": format_cursors(positions) if positions else "",
+        "from": format_cursors(cursors) if cursors else "",
         **{name: str(counts[name]) for name in COUNT_FIELDS},
     }
     values = {
         "action": decision.action,
         "changed": counts.total(),
         "total": parse_count(fields, "total"),
-        "trouble": trouble,
-        "carried": {name: value for name, value in {**fields, **progress}.items() if name != visit.csrf[0]},
+        "interruption": interruption,
+        "hidden_fields": {name: value for name, value in {**fields, **progress}.items() if name != request.csrf[0]},
         "back": _back_link(fields, []),
     }
     return Content("progress.html", values)
 
 
 async def _apply_and_record(
-    reader: TaskReader, visit: PageRequest, decision: Decision, tasks: Sequence[Task]
+    reader: TaskReader, request: PageRequest, decision: Decision, tasks: Sequence[Task]
 ) -> Counter[str]:
     """Return the `COUNT_FIELDS`. The tasks are also recorded here, because Orbit's audit only has its own changes."""
     changed: list[Task] = []
@@ -181,50 +190,50 @@ async def _apply_and_record(
     finally:
         if changed:
             action = decision.action.value
-            visit.change_log.append(f"{action}: {', '.join(f'{one.name} {one.id}' for one in changed)}")
+            request.change_log.append(f"{action}: {', '.join(f'{task.name} {task.id}' for task in changed)}")
             ids = " ".join(task.id for task in changed)  # the log would only name the type of a list
-            _log.info("tasks changed by a person", action=action, by=visit.user, ids=ids)
-    return Counter("stopping" if one.status.state is DisplayState.RUNNING else "changed" for one in changed)
+            _log.info("tasks changed by a person", action=action, by=request.user, ids=ids)
+    return Counter("stopping" if task.status.state is DisplayState.RUNNING else "changed" for task in changed)
 
 
-def _back_link(fields: Mapping[str, str], refs: Sequence[str], **more: object) -> str:
+def _back_link(fields: Mapping[str, str], refs: Sequence[str], **extra_fields: object) -> str:
     """Return the page with the button. It is only named, so that no link can lead a person elsewhere."""
     if fields.get("back") == "overview":
-        return link("", more)
+        return link("", extra_fields)
     if fields.get("back") == "task" and refs:
-        return link("task", more, id=fields.get("of") or refs[0])
-    return link("list", pick_conditions(fields), more)
+        return link("task", extra_fields, id=fields.get("of") or refs[0])
+    return link("list", pick_conditions(fields), extra_fields)
 
 
 def _redirect_when_done(
-    fields: Mapping[str, str], action: Action, counts: Counter[str], asked: int, refs: Sequence[str]
+    fields: Mapping[str, str], action: Action, counts: Counter[str], expected_count: int, refs: Sequence[str]
 ) -> Page:
     """`asked` is the number that the question has named, or 0."""
-    return see_other(_back_link(fields, refs, done=action, **counts, skipped=max(0, asked - counts.total())))
+    return see_other(_back_link(fields, refs, done=action, **counts, skipped=max(0, expected_count - counts.total())))
 
 
-async def change_queue(reader: TaskReader, visit: PageRequest) -> Content | Page:
+async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Page:
     """Pause or resume the queue `name`."""
-    name, pauses = parse_text(visit.fields, "name"), visit.fields.get("do") == "pause"
+    name, is_pause = parse_text(request.fields, "name"), request.fields.get("do") == "pause"
     if name not in reader.queues.names:
         raise InvalidValue("The queue", "is not known to any worker")
-    if not (visit.is_post and "confirmed" in visit.fields):
-        old = [one for one in reader.queues.workers if not one.name]
-        return Content("pause.html", {"name": name, "pauses": pauses, "old_workers": len(old)})
-    change = reader.client.pause_queue if pauses else reader.client.resume_queue
+    if not (request.is_post and "confirmed" in request.fields):
+        old_workers = [worker for worker in reader.queues.workers if not worker.name]
+        return Content("pause.html", {"name": name, "pauses": is_pause, "old_workers": len(old_workers)})
+    change = reader.client.pause_queue if is_pause else reader.client.resume_queue
     await change(reader.settings.credentials.queue_id, queue_name=name)
-    visit.change_log.append(f"{'pause' if pauses else 'resume'} the queue {name}")
-    return see_other(link("", done="pause" if pauses else "resume"))
+    request.change_log.append(f"{'pause' if is_pause else 'resume'} the queue {name}")
+    return see_other(link("", done="pause" if is_pause else "resume"))
 
 
-async def run_schedule(reader: TaskReader, visit: PageRequest) -> Content | Page:
+async def run_schedule(reader: TaskReader, request: PageRequest) -> Content | Page:
     """Run the schedule `name` now. The question has a key, so each question leads to one task at most."""
-    name = parse_text(visit.fields, "name")
-    if not (visit.is_post and "confirmed" in visit.fields):
+    name = parse_text(request.fields, "name")
+    if not (request.is_post and "confirmed" in request.fields):
         return Content("run.html", {"schedule": await reader.client.get_schedule(name), "key": new_id()})
-    accepted = await reader.client.run_schedule(f"run-now-{parse_id(visit.fields.get('key'), 'key')}", name)
+    accepted = await reader.client.run_schedule(f"run-now-{parse_id(request.fields.get('key'), 'key')}", name)
     if accepted.created:
-        visit.change_log.append(f"run the schedule {name}")
+        request.change_log.append(f"run the schedule {name}")
     return see_other(link("task", id=accepted.task.task_id, done="run"))
 
 

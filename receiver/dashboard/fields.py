@@ -47,12 +47,12 @@ def parse_filter(fields: Mapping[str, str], now: datetime) -> TaskFilter:
     )
 
 
-def parse_choice(fields: Mapping[str, str], name: str, kind: type[E]) -> E | None:
+def parse_choice(fields: Mapping[str, str], name: str, choices: type[E]) -> E | None:
     """Return the member that a field names, or None if it is empty. Raises InvalidValue."""
     try:
-        return kind(fields[name]) if fields.get(name) else None
+        return choices(fields[name]) if fields.get(name) else None
     except ValueError:
-        raise InvalidValue(name, f"must be one of {', '.join(kind)}") from None
+        raise InvalidValue(name, f"must be one of {', '.join(choices)}") from None
 
 
 def parse_text(fields: Mapping[str, str], name: str) -> str:
@@ -77,13 +77,15 @@ def parse_cursors(fields: Mapping[str, str]) -> Cursors | None:
         raise InvalidValue("from", "must be the position of an earlier page") from None
 
 
-def format_cursors(positions: Cursors) -> str:
+def format_cursors(cursors: Cursors) -> str:
     """Return the value of `from`."""
-    return msgspec.json.encode(positions).decode()
+    return msgspec.json.encode(cursors).decode()
 
 
-def link(page: str, *given: Mapping[str, object], **more: object) -> str:
+def link(page: str, *field_sets: Mapping[str, object], **extra_fields: object) -> str:
     """Return a relative link. Empty fields are left out."""
-    merged = {name: value for one in (*given, more) for name, value in one.items()}
-    fields = {name: format_time(one) if isinstance(one, datetime) else one for name, one in merged.items() if one}
+    merged = {name: value for field_set in (*field_sets, extra_fields) for name, value in field_set.items()}
+    fields = {
+        name: format_time(value) if isinstance(value, datetime) else value for name, value in merged.items() if value
+    }
     return f"{page or './'}?{urlencode(fields, errors='backslashreplace')}" if fields else page or "./"

@@ -26,7 +26,7 @@ _log: Final = get_logger(__name__)
 
 
 def respond(
-    visit: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
+    request: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
 ) -> Fragment | Page | str:
     """Return the page, or why there is none. This blocks. `waited_s` counts towards the visit's time limit.
 
@@ -34,10 +34,10 @@ def respond(
     """
     try:
         separate_loops()
-        found = loop.run(
-            site.respond(visit, partial(connect, read_variables, visit.user), site.REQUEST_TIMEOUT_S - waited_s)
+        page = loop.run(
+            site.respond(request, partial(connect, read_variables, request.user), site.REQUEST_TIMEOUT_S - waited_s)
         )
-        return found if isinstance(found, Page) else site.render(found)
+        return page if isinstance(page, Page) else site.render(page)
     except InvalidConfiguration as error:
         return str(error)
     except Exception as error:  # noqa: BLE001 - see above

@@ -51,21 +51,24 @@ class Documents(NamedTuple):
     value: str | None
 
 
-async def overview(connections: Connections, visit: PageRequest) -> Content:
+async def overview(connections: Connections, request: PageRequest) -> Content:
     """Show the verdict, what needs a person, the queues and the charts.
 
     The problems are also shown if the tasks cannot be read, because they usually say why.
     """
-    surveyed, read = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
-    if isinstance(read, str):
+    surveyed, summary_or_reason = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
+    if isinstance(summary_or_reason, str):
         if not surveyed.all_problems:
             return Content(
-                "message.html", {"title": "The tasks cannot be read", "text": read}, HTTPStatus.SERVICE_UNAVAILABLE
+                "message.html",
+                {"title": "The tasks cannot be read", "text": summary_or_reason},
+                HTTPStatus.SERVICE_UNAVAILABLE,
             )
         return Content(
-            "overview.html", {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": read}
+            "overview.html",
+            {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": summary_or_reason},
         )
-    reader, summary = read
+    reader, summary = summary_or_reason
     values = {
         "verdict": decide_verdict(surveyed.all_problems, summary, surveyed.warnings),
         "summary": summary,
@@ -73,8 +76,8 @@ async def overview(connections: Connections, visit: PageRequest) -> Content:
         "now": reader.now,
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
         "charts": [
-            (_chart("Last hour", summary.figures.hour, "5 min", visit.zone), summary.figures.hour[0].begins_at),
-            (_chart("Last day", summary.figures.day, "an hour", visit.zone), summary.figures.day[0].begins_at),
+            (_chart("Last hour", summary.figures.hour, "5 min", request.zone), summary.figures.hour[0].begins_at),
+            (_chart("Last day", summary.figures.day, "an hour", request.zone), summary.figures.day[0].begins_at),
         ],
     }
     return Content("overview.html", values)
@@ -112,70 +115,72 @@ async def machinery(connections: Connections, _: PageRequest) -> Content:
     return Content("machinery.html", {"problems": [*surveyed.all_problems, *surveyed.warnings], "fields": fields})
 
 
-async def task_list(reader: TaskReader, visit: PageRequest) -> Content:
+async def task_list(reader: TaskReader, request: PageRequest) -> Content:
     """Show one page of the tasks that meet the conditions."""
-    wanted, conditions = parse_filter(visit.fields, reader.now), pick_conditions(visit.fields)
-    positions = parse_cursors(visit.fields)
-    page = await read_page(reader, wanted, PAGE_SIZE, positions)
+    task_filter, conditions = parse_filter(request.fields, reader.now), pick_conditions(request.fields)
+    cursors = parse_cursors(request.fields)
+    page = await read_page(reader, task_filter, PAGE_SIZE, cursors)
     handlers = {kind.handler for name in reader.queues.names for kind in reader.queues.kinds_in(name)}
     values = {
-        "wanted": wanted,
+        "task_filter": task_filter,
         "conditions": conditions,
         "tasks": page.tasks,
-        "actions": [action for action in Action if any(action in one.status.actions for one in page.tasks)],
+        "actions": [action for action in Action if any(action in task.status.actions for task in page.tasks)],
         "older": link("list", conditions, {"from": format_cursors(page.next)}) if page.next else None,
-        "is_first": positions is None,
+        "is_first": cursors is None,
         "is_short": len(page.tasks) < PAGE_SIZE,
-        "names": sorted(one for one in handlers.difference(SHARED_HANDLERS) if not is_hashed(one)),
+        "names": sorted(handler for handler in handlers.difference(SHARED_HANDLERS) if not is_hashed(handler)),
     }
     return Content("list.html", values)
 
 
-async def task_detail(reader: TaskReader, visit: PageRequest) -> Content:
+async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
     """Show the task with any id or key. With `documents`, also its payload and its value."""
-    text = visit.fields.get("id", "")
+    text = request.fields.get("id", "")
     text = text if is_ref(text) else parse_search(text)[0]
-    if in_log := _NAME_AND_ID.fullmatch(text):
-        text = text if await find_task(reader, text) else in_log[1]
-    own = await find_task(reader, text)
-    if (found := own or await find_earlier_step(reader, text)) is None:
+    if log_match := _NAME_AND_ID.fullmatch(text):
+        text = text if await find_task(reader, text) else log_match[1]
+    exact_match = await find_task(reader, text)
+    if (task := exact_match or await find_earlier_step(reader, text)) is None:
         return Content("unknown.html", {"text": text}, HTTPStatus.NOT_FOUND)
     values = {
-        "history": await read_history(reader, found),
-        "documents": await _read_documents(reader, found) if "documents" in visit.fields else None,
-        "later_step": "" if own or found.id in spellings_of(text) else text,
+        "history": await read_history(reader, task),
+        "documents": await _read_documents(reader, task) if "documents" in request.fields else None,
+        "later_step": "" if exact_match or task.id in spellings_of(text) else text,
     }
     return Content("task.html", values)
 
 
-async def _read_documents(reader: TaskReader, found: Task) -> Documents:
-    if found.facts.run is None:
+async def _read_documents(reader: TaskReader, task: Task) -> Documents:
+    if task.facts.run is None:
         return Documents(None, None)
-    if key_id_in(found.facts.run.task.handler_version):
-        return Documents(None if found.call is not None else ENCRYPTED, ENCRYPTED)
-    whole = await reader.client.get_task(found.facts.run.task.task_id)
-    value = bytes(whole.result).decode() if whole.result else None
+    if key_id_in(task.facts.run.task.handler_version):
+        return Documents(None if task.call is not None else ENCRYPTED, ENCRYPTED)
+    full_task = await reader.client.get_task(task.facts.run.task.task_id)
+    value = bytes(full_task.result).decode() if full_task.result else None
     if value is not None and has_end(value):
         value = without_end(value)
     elif value is not None and has_message(value):
         value = None
-    return Documents(None if found.call is not None else bytes(whole.payload).decode(), value)
+    return Documents(None if task.call is not None else bytes(full_task.payload).decode(), value)
 
 
 async def workers(reader: TaskReader, _: PageRequest) -> Content:
     """Show the workers, each with the tasks that it runs."""
-    listed = sorted(reader.queues.workers, key=lambda one: (one.name, one.started_at))
-    runs = await reader.runs([task_id for one in listed for task_id in one.task_ids][:FOUND_MAX])
+    sorted_workers = sorted(reader.queues.workers, key=lambda worker: (worker.name, worker.started_at))
+    runs = await reader.read_runs([task_id for worker in sorted_workers for task_id in worker.task_ids][:FOUND_MAX])
     tasks = {
-        run.task.task_id: one for run, one in zip(runs, await reader.of_runs(runs), strict=True) if not one.is_machinery
+        run.task.task_id: task
+        for run, task in zip(runs, await reader.tasks_from_runs(runs), strict=True)
+        if not task.is_internal
     }
-    rows = [(one, [tasks[task_id] for task_id in one.task_ids if task_id in tasks]) for one in listed]
+    rows = [(worker, [tasks[task_id] for task_id in worker.task_ids if task_id in tasks]) for worker in sorted_workers]
     return Content("workers.html", {"workers": rows})
 
 
-async def schedules(reader: TaskReader, visit: PageRequest) -> Content:
+async def schedules(reader: TaskReader, request: PageRequest) -> Content:
     """Show our schedules, each with its last task, and Celery's schedule if the workers run it."""
-    after = visit.fields.get("after") or None
+    after = request.fields.get("after") or None
     beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
     lease = None if after else await beat.lease()
     values: dict[str, object] = {
@@ -190,7 +195,7 @@ async def schedules(reader: TaskReader, visit: PageRequest) -> Content:
         if lease is None or error.code != ErrorCode.PERMISSION_DENIED:  # Celery's schedule needs no permission
             raise
         return Content("schedules.html", values | {"schedules": []})
-    runs = await reader.runs([one.last_task_id for one in page.schedules if one.last_task_id])
-    tasks = {run.task.task_id: one for run, one in zip(runs, await reader.of_runs(runs), strict=True)}
-    rows = [(one, tasks.get(one.last_task_id or "")) for one in page.schedules]
+    runs = await reader.read_runs([schedule.last_task_id for schedule in page.schedules if schedule.last_task_id])
+    tasks = {run.task.task_id: task for run, task in zip(runs, await reader.tasks_from_runs(runs), strict=True)}
+    rows = [(schedule, tasks.get(schedule.last_task_id or "")) for schedule in page.schedules]
     return Content("schedules.html", values | {"schedules": rows, "after": page.next or None})

@@ -54,56 +54,56 @@ _CHANGING_VIEWS: Final[dict[str, _View]] = {
 PATHS: Final = frozenset({*STATIC_FILES, *_SURVEY_VIEWS, *_READING_VIEWS, *_CHANGING_VIEWS})
 
 
-async def respond(visit: PageRequest, connect: Connect, within_s: float = REQUEST_TIMEOUT_S) -> Content | Page:
+async def respond(request: PageRequest, connect: Connect, within_s: float = REQUEST_TIMEOUT_S) -> Content | Page:
     """Return what to `render`, or a finished answer. Safe to cancel."""
-    if visit.path in STATIC_FILES:
-        return static_file(visit.path)
-    found = await _run_view_safely(visit, connect, within_s)
-    if isinstance(found, Page):
-        return found
+    if request.path in STATIC_FILES:
+        return static_file(request.path)
+    page = await _run_view_safely(request, connect, within_s)
+    if isinstance(page, Page):
+        return page
     done = {
-        "action": visit.fields.get("done"),
-        **{name: parse_count(visit.fields, name) for name in (*decisions.COUNT_FIELDS, "skipped")},
+        "action": request.fields.get("done"),
+        **{name: parse_count(request.fields, name) for name in (*decisions.COUNT_FIELDS, "skipped")},
     }
-    return found._replace(values={"visit": visit, "done": done, **found.values})
+    return page._replace(values={"request": request, "done": done, **page.values})
 
 
-async def _run_view_safely(visit: PageRequest, connect: Connect, within_s: float) -> Content | Page:
-    if visit.path not in PATHS:
+async def _run_view_safely(request: PageRequest, connect: Connect, within_s: float) -> Content | Page:
+    if request.path not in PATHS:
         return _message_page("There is no such page", "", HTTPStatus.NOT_FOUND)
-    if visit.path in _CHANGING_VIEWS and not visit.may_change:
-        return _message_page("You may not change tasks", visit.read_only_reason, HTTPStatus.FORBIDDEN)
+    if request.path in _CHANGING_VIEWS and not request.may_change:
+        return _message_page("You may not change tasks", request.read_only_reason, HTTPStatus.FORBIDDEN)
     try:
         async with asyncio.timeout(within_s), connect() as connections:
-            return await _run_view(visit, connections)
+            return await _run_view(request, connections)
     except (InvalidValue, InvalidRequest) as error:
         return _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
     except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
-        return _error_page(visit, error)
+        return _error_page(request, error)
 
 
-async def _run_view(visit: PageRequest, connections: Connections) -> Content | Page:
-    if visit.path in _SURVEY_VIEWS:
-        return await _SURVEY_VIEWS[visit.path](connections, visit)
-    if visit.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
+async def _run_view(request: PageRequest, connections: Connections) -> Content | Page:
+    if request.path in _SURVEY_VIEWS:
+        return await _SURVEY_VIEWS[request.path](connections, request)
+    if request.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
     reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
-    found = await (_READING_VIEWS | _CHANGING_VIEWS)[visit.path](reader, visit)
-    if isinstance(found, Page):
-        return found
-    return found._replace(values={"now": reader.now, "queues": reader.queues, **found.values})
+    page = await (_READING_VIEWS | _CHANGING_VIEWS)[request.path](reader, request)
+    if isinstance(page, Page):
+        return page
+    return page._replace(values={"now": reader.now, "queues": reader.queues, **page.values})
 
 
-def _error_page(visit: PageRequest, error: Exception) -> Content:
+def _error_page(request: PageRequest, error: Exception) -> Content:
     if isinstance(error, HTTPError) and error.status in _CLIENT_ERRORS:
         return _message_page("This cannot be done", error.message or "", HTTPStatus(error.status))
     text = str(error) or "The database or Orbit has not answered in time."
     if isinstance(error, OrbitError | DatabaseError):
         text = pages.describe_error(error)
-    if not (visit.is_post and "confirmed" in visit.fields):
+    if not (request.is_post and "confirmed" in request.fields):
         return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
-    again = {name: value for name, value in visit.fields.items() if name != visit.csrf[0]}
-    values = {"title": "The change may not be complete", "text": text, "again": again}
+    retry_fields = {name: value for name, value in request.fields.items() if name != request.csrf[0]}
+    values = {"title": "The change may not be complete", "text": text, "retry_fields": retry_fields}
     return Content("message.html", values, HTTPStatus.SERVICE_UNAVAILABLE)
 
 

@@ -41,35 +41,35 @@ async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    facts, share = PageData(settings, client, monitor), Share()
-    machinery = ReceiverPages(facts, client, behind_dashboard=True)
-    dashboard = Dashboard(access, facts, client, share, machinery.links)
+    data, share = PageData(settings, client, monitor), Share()
+    diagnostic_pages = ReceiverPages(data, client, behind_dashboard=True)
+    dashboard = Dashboard(access, data, client, share, diagnostic_pages.links)
     try:
         with following_tasks():
-            async with machinery.site(dashboard.views(), share).served(access) as bound:
+            async with diagnostic_pages.site(dashboard.views(), share).served(access) as bound:
                 yield bound
     finally:
-        await facts.close()
+        await data.close()
 
 
 class Dashboard:
     """Turns a request into a visit, and puts a frame around the answer."""
 
     def __init__(
-        self, access: Access, facts: PageData, client: OrbitClient, share: Share, machinery: Mapping[str, str]
+        self, access: Access, data: PageData, client: OrbitClient, share: Share, diagnostic_links: Mapping[str, str]
     ) -> None:
         self._client = client
-        self._access, self._facts, self._share, self._machinery = access, facts, share, machinery
-        self._places = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+        self._access, self._data, self._share, self._diagnostic_links = access, data, share, diagnostic_links
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     def views(self) -> dict[str, View]:
         """Return the function for each path."""
         return {f"/{path}": self._send_page for path in site.PATHS}
 
     async def _send_page(self, request: Request) -> Page:
-        return await self._share.run(self._make_page(self._visit_of(request)))
+        return await self._share.run(self._make_page(self._to_page_request(request)))
 
-    def _visit_of(self, request: Request) -> PageRequest:
+    def _to_page_request(self, request: Request) -> PageRequest:
         has_buttons = self._access.has_buttons
         return PageRequest(
             path=request.path.removeprefix("/"),
@@ -79,36 +79,36 @@ class Dashboard:
             may_change=has_buttons,
             read_only_reason="" if has_buttons else _NO_BUTTONS,
             csrf=(CSRF_FIELD, self._access.csrf) if has_buttons else ("", ""),
-            machinery=self._machinery,
+            machinery=self._diagnostic_links,
         )
 
-    async def _make_page(self, visit: PageRequest) -> Page:
+    async def _make_page(self, page_request: PageRequest) -> Page:
         # `_connect` has a shorter limit, because it can say more about the reason.
-        found = await site.respond(visit, partial(self._connect, visit.user), within_s=EXCHANGE_S)
-        if isinstance(found, Page):
-            return found
-        fragment = site.render(found)
+        page = await site.respond(page_request, partial(self._connect, page_request.user), within_s=EXCHANGE_S)
+        if isinstance(page, Page):
+            return page
+        fragment = site.render(page)
         # A proxy that probes the first page must not take it away during an outage, when it is needed most.
-        return render_in_frame(fragment if visit.path else fragment._replace(status=HTTPStatus.OK))
+        return render_in_frame(fragment if page_request.path else fragment._replace(status=HTTPStatus.OK))
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:
         """Each visit has its own client, so it takes no connection to Orbit from the receiver."""
-        settings, credentials = self._facts.settings, self._client.credentials  # they can have been replaced
+        settings, credentials = self._data.settings, self._client.credentials  # they can have been replaced
         checks: dict[str, str | None] = {}
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
                 async with uninterrupted():  # /readyz waits for the same answer
-                    checks = await self._facts.monitor.checks()
+                    checks = await self._data.monitor.checks()
                 async with (
-                    self._places,
+                    self._semaphore,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
                     instance = {
                         CHECKS_KEY: dict(checks),
-                        UNCONFIRMED_AGE_KEY: self._facts.monitor.health.oldest_doubt_s,
+                        UNCONFIRMED_AGE_KEY: self._data.monitor.health.oldest_doubt_s,
                     }
-                    yield Connections(settings, client, self._facts.lanes, instance)
+                    yield Connections(settings, client, self._data.lanes, instance)
         except TimeoutError:
             raise Unavailable(_explain_timeout(checks)) from None
 

@@ -72,38 +72,42 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
-    first = {
+    first_pages = {
         state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING_STATES
     }
-    waiting = [one for page in first.values() for one in page.deliveries]
+    waiting = [delivery for page in first_pages.values() for delivery in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
-            discarded = await quarantine.discarded_among([one.event_id for one in (*waiting, *expired) if one.epoch])
-    given_up = Counter(delivery_cause(one, discarded) for one in expired)
-    failed = [group for group in failures.causes if group.cause != RETRYING] if failures else []
-    failing = given_up + Counter({group.cause: group.waiting for group in failed})
-    for one in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
-        if one.event_id in discarded:
-            failing.subtract([one.cause] if one.cause and one.cause != RETRYING else [])
+            discarded = await quarantine.discarded_among(
+                [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]
+            )
+    given_up = Counter(delivery_cause(delivery, discarded) for delivery in expired)
+    failed_groups = [group for group in failures.causes if group.cause != RETRYING] if failures else []
+    failing = given_up + Counter({group.cause: group.waiting for group in failed_groups})
+    for delivery in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
+        if delivery.event_id in discarded:
+            failing.subtract([delivery.cause] if delivery.cause and delivery.cause != RETRYING else [])
             failing[DISCARDED] += 1
     uncounted = "Orbit has stopped counting" if failures and failures.capped else None
     return Backlog(
         enabled=subscription.enabled,
         window=subscription.window,
-        deliveries={state: len(page.deliveries) for state, page in first.items()}
+        deliveries={state: len(page.deliveries) for state, page in first_pages.items()}
         | {DeliveryState.EXPIRED: len(expired)},
-        behind_s=max((_age_s(one.created_at) for one in waiting if one.cause != RETRYING), default=0.0),
+        behind_s=max((_age_s(delivery.created_at) for delivery in waiting if delivery.cause != RETRYING), default=0.0),
         overdue_s=max(map(_overdue_s, waiting), default=0.0),
         again=[
-            one.event_id for one in waiting if one.attempts >= REPORTED_ATTEMPTS and not delivery_cause(one, discarded)
+            delivery.event_id
+            for delivery in waiting
+            if delivery.attempts >= REPORTED_ATTEMPTS and not delivery_cause(delivery, discarded)
         ],
         failing=+failing,
         given_up=given_up,
         uncounted=uncounted if failures else "Orbit's node is too old to count failing results",
-        capped=tuple(state for state, page in first.items() if page.next is not UNSET),
+        capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
     )
 
 
@@ -122,5 +126,5 @@ def _overdue_s(delivery: DeliveryRecord) -> float:
     return _age_s(delivery.updated_at) if delivery.state is DeliveryState.PENDING else 0.0
 
 
-def _age_s(time: str) -> float:
-    return max(0.0, (datetime.now(UTC) - parse_time(time, "created_at")).total_seconds())
+def _age_s(timestamp: str) -> float:
+    return max(0.0, (datetime.now(UTC) - parse_time(timestamp, "created_at")).total_seconds())

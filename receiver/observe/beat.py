@@ -70,11 +70,11 @@ def beat_problems(lease: Lease | None) -> Iterator[Problem]:
         return
     holder, vacant_s = lease.holder, (lease.now - lease.until).total_seconds()
     if vacant_s > MAX_LEADERLESS_S:
-        why = f", and {holder.failure}" if holder.failure else ""
+        failure = f", and {holder.failure}" if holder.failure else ""
         yield Problem(
             source="beat",
             title=f"No worker has been in charge of Celery's schedule for {span(vacant_s)}",
-            advice=f"The last one was {holder.worker}{why}. Start a worker with --beat. If you have gone back to"
+            advice=f"The last one was {holder.worker}{failure}. Start a worker with --beat. If you have gone back to"
             " `celery beat`, or need no schedule any more, run:",
             command="receiver dismiss",
             section="ReceiverBeatDown",
@@ -95,6 +95,6 @@ def beat_status_fields(lease: Lease, entries: Sequence[BeatEntry]) -> dict[str, 
     return {
         "beat_in_charge": lease.holder.worker if lease.is_held else None,
         "beat_entries": [
-            one._asdict() | {"last_run_at": one.last_run_at and format_time(one.last_run_at)} for one in entries
+            entry._asdict() | {"last_run_at": entry.last_run_at and format_time(entry.last_run_at)} for entry in entries
         ],
     }

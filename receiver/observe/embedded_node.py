@@ -39,8 +39,8 @@ class EmbeddedNodeClient:
 
     async def metrics(self) -> bytes | None:
         """Return the metrics as text, without those that every process has."""
-        answer = await self._get(METRICS_PATH, TIMEOUT_S)
-        return answer.body if answer is not None and answer.status is HTTPStatus.OK else None
+        response = await self._get(METRICS_PATH, TIMEOUT_S)
+        return response.body if response is not None and response.status is HTTPStatus.OK else None
 
     async def _get(self, target: str, within_s: float) -> Page | None:
         headers = {"Host": self._url.netloc, "Authorization": f"Bearer {self._token.reveal()}", "Connection": "close"}

@@ -73,23 +73,23 @@ class _EventResult(msgspec.Struct):
 def summarize_event(stored: StoredEvent) -> EventSummary:
     """Read a stored event for display. A success that only continues its task gets the code of Celery's retry."""
     try:
-        told = msgspec.json.decode(stored.event, type=EventSummary)
+        summary = msgspec.json.decode(stored.event, type=EventSummary)
         result = bytes(msgspec.json.decode(stored.event, type=_EventResult).result).decode()
     except msgspec.MsgspecError:
         return EventSummary()
-    return msgspec.structs.replace(told, error_code=told.error_code or continuation_in(result) or "")
+    return msgspec.structs.replace(summary, error_code=summary.error_code or continuation_in(result) or "")
 
 
 async def add_flow_progress(
     flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
 ) -> list[OutboxEntry]:
     """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
-    found = await flows.of_keys([one.key for one in entries if one.state == RowState.BLOCKED])
+    blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
     reasons = {
-        (one.join.key, one.join.queue_id): describe_progress(await flows.with_members(one) if members else one)
-        for one in found
+        (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
+        for flow in blocked_flows
     }
-    return [one._replace(reason=reasons.get((one.key, one.queue_id), one.reason)) for one in entries]
+    return [entry._replace(reason=reasons.get((entry.key, entry.queue_id), entry.reason)) for entry in entries]
 
 
 async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:
@@ -98,7 +98,7 @@ async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) ->
     For a large inbox without the index, Orbit names the tasks, and only the last event of each is returned.
     """
     try:
-        return [one for one in await queries.events_with_key(key) if summarize_event(one).key == key]
+        return [event for event in await queries.events_with_key(key) if summarize_event(event).key == key]
     except TooLarge:
         try:
             page = await client.find_tasks(key)
@@ -118,11 +118,15 @@ async def find_failed_results(
     if not (failures := await none_if_unsupported(client.list_failures(subscription_id))) or not failures.causes:
         return []
     unfinished: set[str] = set()
-    for task in [task_id] if task_id else [one.task_id for one in (await client.find_tasks(key or "")).tasks]:
+    for task in [task_id] if task_id else [task.task_id for task in (await client.find_tasks(key or "")).tasks]:
         for source in (ReplaySource.SUBSCRIBED, ReplaySource.ACKNOWLEDGED):  # the second list is a part of the first
             page = await client.list_replay(subscription_id, source=source, task_id=task)
-            unfinished ^= {one.event_id for one in page.entries}
-    tried = {one.event_id: one for one in await list_tried_deliveries(client, subscription_id)} if unfinished else {}
+            unfinished ^= {entry.event_id for entry in page.entries}
+    tried = (
+        {delivery.event_id: delivery for delivery in await list_tried_deliveries(client, subscription_id)}
+        if unfinished
+        else {}
+    )
     return [
         FailedResult(tried[event.event_id].delivery_id, event.task_id, event.key, event.handler, cause)
         async for event in fetch_events(client, subscription_id, sorted(unfinished & tried.keys()))

@@ -66,13 +66,13 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
 
 def _held_task_problem(flow: Flow) -> Problem:
     key = shell_arguments(flow.join.key or "")
-    repair, command = _advise_on_member(flow.held_by[0]) if flow.held_by else ("To start it:", None)
+    advice, command = _advise_on_member(flow.held_by[0]) if flow.held_by else ("To start it:", None)
     return Problem(
         source="outbox",
         title=f"The task {flow.join.key} ({flow.name}) is held, because {describe_blocking_members(flow)}",
         advice=f"It starts when the tasks that it waits for have {'ended' if flow.join.any_end else 'succeeded'}."
         f" `receiver outbox retry {key}` starts it without them, and `receiver outbox discard {key}` gives it up."
-        f" {repair}",
+        f" {advice}",
         command=command or f"receiver outbox retry {key}",
         tasks=HELD,
         section="ReceiverFlowHeld",
@@ -99,12 +99,14 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
 
 
 def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
-    named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:MAX_NAMED]]
+    descriptions = [
+        f"{chord.chord} (with {', '.join(member.id for member in chord.held_by)})" for chord in chords[:MAX_NAMED]
+    ]
     more = f", and {_format_unlisted_count(chords)} more" if _format_unlisted_count(chords) else ""
     return Problem(
         source="outbox",
         title="A chord's callback is lost" if len(chords) == 1 else f"The callbacks of {len(chords):,} chords are lost",
-        advice=f"Members of these groups have ended, but the database does not have their chords: {', '.join(named)}"
+        advice=f"Members of these groups have ended, but the database does not have their chords: {', '.join(descriptions)}"
         f"{more}. A restore has lost them, or they were sent with another result backend. `orbit task show ID` shows a"
         " member. If a callback is still needed, send it yourself. Then run:",
         command="receiver dismiss",
@@ -116,9 +118,9 @@ def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
 def describe_failed_chords(flows: FlowOverview) -> list[str]:
     """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
     notes = [
-        f"The chord {one.chord} has failed, because {describe_blocking_members(one)}. Its callback {one.name} ({one.callback_id}) runs"
-        f" when all members have succeeded. {_advise_on_chord(one)}"
-        for one in flows.failed[:MAX_NAMED]
+        f"The chord {chord.chord} has failed, because {describe_blocking_members(chord)}. Its callback {chord.name} ({chord.callback_id}) runs"
+        f" when all members have succeeded. {_advise_on_chord(chord)}"
+        for chord in flows.failed[:MAX_NAMED]
     ]
     if more := _format_unlisted_count(flows.failed):
         notes.append(f"Further chords have failed: {more}. To see them, run: receiver outbox list")
@@ -126,28 +128,28 @@ def describe_failed_chords(flows: FlowOverview) -> list[str]:
 
 
 def _advise_on_chord(chord: Flow) -> str:
-    if any(one.is_cancelled for one in chord.held_by):
+    if any(member.is_cancelled for member in chord.held_by):
         return (
             "A member that was revoked or has expired cannot run again, so send a new chord. To give this one up, run:"
             f" receiver outbox discard {shell_arguments(chord.join.key or '')}"
         )
     advice = []
-    if bodies := [one.task_id or one.id for one in chord.held_by if one.state == "DISCARDED"]:
+    if discarded_ids := [member.task_id or member.id for member in chord.held_by if member.state == "DISCARDED"]:
         advice.append(
-            f"To repeat the exactly_once body of {', '.join(bodies)}, find its delivery with `receiver quarantine list"
+            f"To repeat the exactly_once body of {', '.join(discarded_ids)}, find its delivery with `receiver quarantine list"
             " --all`, and run `receiver quarantine retry DELIVERY_ID --include-discarded`."
         )
-    if others := [one.task_id or one.id for one in chord.held_by if one.state != "DISCARDED"]:
-        advice.append(f"To repair it, run: orbit task retry {shell_arguments(*others)}")
+    if other_ids := [member.task_id or member.id for member in chord.held_by if member.state != "DISCARDED"]:
+        advice.append(f"To repair it, run: orbit task retry {shell_arguments(*other_ids)}")
     return " ".join(advice)
 
 
 def describe_blocking_members(flow: Flow) -> str:
     """Name the first members that hold a flow, each with its fate."""
     join = flow.join
-    named = ", ".join(f"{one.id} {MEMBER_STATE_PHRASES[one.state]}" for one in flow.held_by)
-    more = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
-    return named + (f", and {more:,} more have not succeeded" if more > 0 else "")
+    descriptions = ", ".join(f"{member.id} {MEMBER_STATE_PHRASES[member.state]}" for member in flow.held_by)
+    unlisted = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
+    return descriptions + (f", and {unlisted:,} more have not succeeded" if unlisted > 0 else "")
 
 
 def describe_completed_members(flow: Flow) -> str:
@@ -166,11 +168,11 @@ def describe_progress(flow: Flow) -> str:
     if flow.held_by and flow.state != "lost":
         parts.append(describe_blocking_members(flow))
     if flow.pending:
-        parts.append(f"among those to come: {', '.join(one.id for one in flow.pending)}")
-    about = f"the chord {flow.chord}" if flow.chord else "a chord" if join.is_chord else "it"
+        parts.append(f"among those to come: {', '.join(member.id for member in flow.pending)}")
+    subject = f"the chord {flow.chord}" if flow.chord else "a chord" if join.is_chord else "it"
     callback = f" with the callback {flow.name} ({flow.callback_id})" if flow.callback_id else ""
     state = "has failed" if flow.state == "failed" else f"is {flow.state}"
-    return f"{about}{callback} {state}: {'; '.join(parts)}"
+    return f"{subject}{callback} {state}: {'; '.join(parts)}"
 
 
 def flow_status_fields(flow: Flow) -> dict[str, Any]:
@@ -183,7 +185,7 @@ def flow_status_fields(flow: Flow) -> dict[str, Any]:
         "callback_id": flow.callback_id,
         "size": flow.join.size,
         "succeeded": flow.join.succeeded,
-        "held_by": {one.id: one.state for one in flow.held_by} or None,
+        "held_by": {member.id: member.state for member in flow.held_by} or None,
     }
     return {name: value for name, value in fields.items() if value is not None}
 
@@ -197,4 +199,4 @@ def _format_unlisted_count(flows: Sequence[Flow]) -> str:
 
 def shell_arguments(*texts: str) -> str:
     """A key can have any printable characters, and can begin like an option."""
-    return shlex.join(["--", *texts] if any(one.startswith("-") for one in texts) else texts)
+    return shlex.join(["--", *texts] if any(text.startswith("-") for text in texts) else texts)

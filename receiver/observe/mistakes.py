@@ -58,7 +58,9 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
         if not unwritten:
             await mistakes.wait()
         unwritten |= mistakes.take()
-        values = {one: msgspec.json.encode([*one, event_id]).decode() for one, event_id in unwritten.items()}
+        values = {
+            mistake: msgspec.json.encode([*mistake, event_id]).decode() for mistake, event_id in unwritten.items()
+        }
         try:
             await lanes.run(partial(_write_mistakes, scope, values), budget_s=state.CALL_TIMEOUT_S)
             unwritten.clear()
@@ -75,20 +77,20 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
     a handler is set again after the receiver has run without one. Both can be intended, so they are not refused. Raises
     NotCommitted. Safe to cancel.
     """
-    name, before = settings.handler_name, await read_configured_handler(lane, settings)
-    if (before or "") == name or await state.why_unusable(lane) is not None:
+    name, previous_name = settings.handler_name, await read_configured_handler(lane, settings)
+    if (previous_name or "") == name or await state.why_unusable(lane) is not None:
         return
 
     async def work(transaction: Transaction) -> None:
         if (
-            await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == before
+            await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == previous_name
         ):  # else a later start has won
             await state.write(transaction, settings.scope, _HANDLER_KEY, name)
 
     with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
-        if before is None and (other := await find_receiver_with_same_handler(lane, settings, earlier_names)):
+        if previous_name is None and (other := await find_receiver_with_same_handler(lane, settings, earlier_names)):
             await record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
-        if before == "":
+        if previous_name == "":
             await record_configuration_mistake(lane, settings, MistakeKind.LEFT_OUT)
         await lane.run(work, budget_s=state.CALL_TIMEOUT_S)
 
@@ -106,8 +108,8 @@ async def find_receiver_with_same_handler(
     """Return another receiver of this queue and database with the same handler. Raises NotCommitted. Safe to cancel."""
     names = [settings.consumer_name, *earlier_names]
     rows = RowReader(lane, settings.scope, state.CALL_TIMEOUT_S)
-    found = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names)
-    return next((other for other, name in found if is_named(settings.handler, name)), None)
+    other_receivers = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names)
+    return next((other for other, name in other_receivers if is_named(settings.handler, name)), None)
 
 
 async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others: str) -> None:
@@ -128,24 +130,25 @@ async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, ki
 
 async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> list[RecordedMistake]:
     """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
-    found = []
+    mistakes = []
     for row in await state.read_with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
         try:
             kind, line, event_id = msgspec.json.decode(row.value, type=tuple[MistakeKind, str, str])
         except msgspec.MsgspecError:
             continue  # another version has written it
         if not (kind is MistakeKind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
-            found.append(RecordedMistake(Mistake(kind, line), event_id, row.updated_at))
-    return found
+            mistakes.append(RecordedMistake(Mistake(kind, line), event_id, row.updated_at))
+    return mistakes
 
 
 async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[RecordedMistake]:
     """Forget the mistakes that `read_mistakes` returns, and return them. Raises DatabaseError. Safe to cancel and repeat."""
-    if found := await read_mistakes(lane, settings):
+    if mistakes := await read_mistakes(lane, settings):
         await lane.run(
-            partial(_write_mistakes, settings.scope, {one.mistake: "" for one in found}), budget_s=state.CALL_TIMEOUT_S
+            partial(_write_mistakes, settings.scope, {recorded.mistake: "" for recorded in mistakes}),
+            budget_s=state.CALL_TIMEOUT_S,
         )
-    return found
+    return mistakes
 
 
 async def _write_mistakes(scope: Mapping[str, str], values: Mapping[Mistake, str], transaction: Transaction) -> None:

@@ -85,7 +85,7 @@ class Monitor:
         self.consumer = consumer
         self._store = store
         self._quarantine = quarantine
-        self._keeper = keeper
+        self._quarantine_writer = keeper
         self.lanes = lanes
         self.hosts = lanes.hosts
         """What the receiver's connections know about the database's primary."""
@@ -94,16 +94,16 @@ class Monitor:
         self._mistakes = mistakes
         self.loss = loss
         self._draining = draining
-        self._database = Recent(self._ask, every_s=DATABASE_CHECK_INTERVAL_S)
-        self._quarantined = Recent(self._count, every_s=COUNT_INTERVAL_S)
+        self._database_problem = Recent(self._check_database, every_s=DATABASE_CHECK_INTERVAL_S)
+        self._quarantine_count = Recent(self._count_quarantined, every_s=COUNT_INTERVAL_S)
         self.waiting = Recent(count_waiting, every_s=COUNT_INTERVAL_S)
         """The due tasks by queue name, or None if they are not known."""
         self.relay = relay
-        self._more_checks: dict[str, Callable[[], str | None]] = {}
+        self._extra_checks: dict[str, Callable[[], str | None]] = {}
         self.restart_reason: Callable[[], str | None] = lambda: None
         """Returns why another part of the process needs a restart, or None."""
-        self._unsent = Recent(self._summarise, every_s=COUNT_INTERVAL_S)
-        self._beat = Recent(self._read_lease, every_s=COUNT_INTERVAL_S)
+        self._outbox_state = Recent(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
+        self._beat_lease = Recent(self._read_lease, every_s=COUNT_INTERVAL_S)
 
     @property
     def pages(self) -> Pages:
@@ -112,19 +112,19 @@ class Monitor:
 
     async def close(self) -> None:
         """Cancel the queries that are running."""
-        await self._database.close()
-        await self._quarantined.close()
-        await self._unsent.close()
-        await self._beat.close()
+        await self._database_problem.close()
+        await self._quarantine_count.close()
+        await self._outbox_state.close()
+        await self._beat_lease.close()
         await self.waiting.close()
 
     def add_check(self, name: str, problem: Callable[[], str | None]) -> None:
         """Let the readiness depend on another part of the process too. `problem` returns None if all is well."""
-        self._more_checks[name] = problem
+        self._extra_checks[name] = problem
 
     async def checks(self) -> dict[str, str | None]:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
-        database = await self._database.get()
+        database = await self._database_problem.get()
         failure = self.tally.handler_failure
         outage = (
             f"events cannot be stored; {self.health.reason or _DEFAULT_OUTAGE_REASON}" if self.health.outage else None
@@ -135,7 +135,7 @@ class Monitor:
             "outage": outage and as_typed(outage),
             "handler": None if failure is None else f"your handler fails: {failure}",
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
-            **{name: problem() for name, problem in self._more_checks.items()},
+            **{name: problem() for name, problem in self._extra_checks.items()},
         }
 
     async def alive(self) -> Page:
@@ -150,49 +150,51 @@ class Monitor:
         """Answer with the current values, and with those of an embedded node while it answers."""
         if self.node is None:
             return await self._own_metrics()
-        own, of_node = await asyncio.gather(self._own_metrics(), self.node.metrics())
-        return replace(own, body=own.body + (of_node or b""))
+        own, node_metrics = await asyncio.gather(self._own_metrics(), self.node.metrics())
+        return replace(own, body=own.body + (node_metrics or b""))
 
     async def _own_metrics(self) -> Page:
-        of_receiver, by_queue = await asyncio.gather(self._of_receiver(), self.waiting.get())
+        receiver_metrics, by_queue = await asyncio.gather(self._receiver_metrics(), self.waiting.get())
         due = metrics.gauge("receiver_tasks_waiting", "Due tasks that wait for a worker.", by_queue or {}, "queue_name")
-        return metrics.page([*of_receiver, due])
+        return metrics.page([*receiver_metrics, due])
 
-    async def _of_receiver(self) -> Iterator[Metric]:
+    async def _receiver_metrics(self) -> Iterator[Metric]:
         if self.health.in_doubt:
-            await self._database.get()
-        waiting = await self.quarantined()
-        unsent = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
-        lease = None if unsent is None else await self._beat.get()
-        return chain(self._collect(waiting), self._of_outbox(unsent), self._of_beat(lease))
+            await self._database_problem.get()
+        quarantined = await self.quarantined()
+        outbox_state = (
+            None if quarantined is None else await self._outbox_state.get()
+        )  # a silent database is not asked twice
+        lease = None if outbox_state is None else await self._beat_lease.get()
+        return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
-        return None if self.health.outage else await self._quarantined.get()
+        return None if self.health.outage else await self._quarantine_count.get()
 
-    async def _ask(self) -> str | None:
+    async def _check_database(self) -> str | None:
         """Return why the database cannot be used, or None.
 
         The query also settles the events in doubt that it finds in the inbox. A row that can be read is committed, so
         there is no need to wait for the event's next delivery.
         """
         try:
-            asked = list(islice(self.health.in_doubt, MAX_IN_DOUBT_PER_QUERY))
-            self.health.record_settled(await self._store.recorded(asked, budget_s=DATABASE_TIMEOUT_S))
+            event_ids = list(islice(self.health.in_doubt, MAX_IN_DOUBT_PER_QUERY))
+            self.health.record_settled(await self._store.recorded(event_ids, budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
                 return f"no answer within {DATABASE_TIMEOUT_S:.0f} s"
             return str(error)
         return None
 
-    async def _count(self) -> int | None:
+    async def _count_quarantined(self) -> int | None:
         """Count the refused events that wait for a person, or return None if the database does not tell."""
         try:
             return len(await self._quarantine.open_delivery_ids(budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError:
             return None
 
-    async def _summarise(self) -> tuple[OutboxSummary, FlowOverview] | None:
+    async def _read_outbox_state(self) -> tuple[OutboxSummary, FlowOverview] | None:
         queue_id = self._store.scope["queue_id"]
         try:
             summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()
@@ -207,7 +209,7 @@ class Monitor:
         except DatabaseError:
             return None
 
-    def _of_beat(self, lease: Lease | None) -> Iterator[Metric]:
+    def _beat_metrics(self, lease: Lease | None) -> Iterator[Metric]:
         yield metrics.gauge(
             "receiver_beat_in_charge",
             "1 for the worker that runs Celery's scheduler; 0 for the last one if there is no leader or it fails."
@@ -216,14 +218,14 @@ class Monitor:
             "worker",
         )
 
-    def _of_outbox(self, unsent: tuple[OutboxSummary, FlowOverview] | None) -> Iterator[Metric]:
+    def _outbox_metrics(self, outbox_state: tuple[OutboxSummary, FlowOverview] | None) -> Iterator[Metric]:
         yield metrics.counter(
             "receiver_outbox_submitted_total",
             "Outbox tasks that Orbit has accepted from this instance. A resent task counts twice.",
             self.relay.submitted,
         )
-        if unsent is not None:
-            summary, flows = unsent
+        if outbox_state is not None:
+            summary, flows = outbox_state
             yield metrics.gauge(
                 "receiver_outbox_tasks",
                 "Tasks in the outbox that are not submitted, of all instances.",
@@ -253,7 +255,7 @@ class Monitor:
                 "state",
             )
 
-    def _collect(self, waiting: int | None) -> Iterator[Metric]:
+    def _event_metrics(self, quarantined: int | None) -> Iterator[Metric]:
         counts, tally, load = self.consumer.counts, self.tally, self.lanes.load
         yield metrics.counter(
             "receiver_events_total",
@@ -304,14 +306,14 @@ class Monitor:
                 " `receiver dismiss`. Absent before the first check.",
                 lost,
             )
-        if waiting is not None:
+        if quarantined is not None:
             yield metrics.gauge(
-                "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", waiting
+                "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", quarantined
             )
         yield metrics.counter(
             "receiver_quarantine_failures_total",
             "Refused events that could not be written to the quarantine, usually because it is full.",
-            self._keeper.failed,
+            self._quarantine_writer.failed,
         )
         yield metrics.counter(
             "receiver_commits_total", "Transactions that the database confirmed.", self.lanes.tally.committed
@@ -346,8 +348,10 @@ class Monitor:
         )
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
-        stuck = self.health.outage or self.tally.handler_failure is not None
-        yield metrics.gauge("receiver_outage", "1 while events cannot be stored, or the handler keeps failing.", stuck)
+        has_outage = self.health.outage or self.tally.handler_failure is not None
+        yield metrics.gauge(
+            "receiver_outage", "1 while events cannot be stored, or the handler keeps failing.", has_outage
+        )
         yield metrics.gauge(
             "receiver_db_pool_connections",
             "Slots of the connection pool, by use.",

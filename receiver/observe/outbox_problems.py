@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
-from orbit.runtime import advice as reader
+from orbit.runtime import advice as runtime_advice
 from receiver.records.outbox.rows import MAX_ROWS as COUNTED
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
             advice=f"These wait for you: {_format_task_names(outbox.held)}. Either the same work has run under another key, because"
             " the results first committed in another order. Then give it up with `receiver outbox discard KEY`. Or the"
             " restore has lost the task before it was sent, and it must still run."
-            f"{_ANNOUNCEMENT_HINT if any('celery.announce' in one for one in outbox.held.named) else ''}"
+            f"{_ANNOUNCEMENT_HINT if any('celery.announce' in name for name in outbox.held.named) else ''}"
             " `receiver outbox list` has the result that has made each. To send all:",
             command="receiver outbox retry --all",
             section="ReceiverOutboxRefused",
@@ -100,7 +100,7 @@ def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
         elif outbox.reason:
             advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
-        elif reader.embedded:
+        elif runtime_advice.embedded:
             advice = "Start `receiver work` if none runs, and otherwise read its log."
         else:
             advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.explanations import meaning
 from orbit.page.problem import Problem
 from orbit.page.words import span
-from orbit.runtime import advice as reader
+from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
 from receiver.app.exactly_once import USE_ONCE_ADVICE
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
@@ -94,17 +94,17 @@ def find_problems(
     event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
     submitted, but Orbit does not have them. `beat` is the lease of the workers with `--beat`.
     """
-    found = [*[_PAUSED] * paused, *_readiness_problems(checks, database), *map(_mistake_problem, mistakes)]
-    found += outbox_problems(outbox, late_s=MAX_UNSENT_S)
+    problems = [*[_PAUSED] * paused, *_readiness_problems(checks, database), *map(_mistake_problem, mistakes)]
+    problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
     failing = {} if isinstance(backlog, str) else backlog.failing
-    repeated = checks.get("handler")
+    handler_failure = checks.get("handler")
     # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
-    if repeated and not paused and not any(map(_is_handler_failure, failing)):
-        found.append(
+    if handler_failure and not paused and not any(map(_is_handler_failure, failing)):
+        problems.append(
             Problem(
                 source="receiver: handler",
                 title=_HANDLER_KEEPS_FAILING,
-                advice=f"{_as_sentence(repeated)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
+                advice=f"{_as_sentence(handler_failure)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
                 section="ReceiverRefusesEvents",
                 urgent=True,
                 link="#refused",
@@ -114,7 +114,7 @@ def find_problems(
     # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
     if doubt_s > MAX_UNCONFIRMED_S:
-        found.append(
+        problems.append(
             Problem(
                 title=f"For {span(doubt_s)}, it is not known whether an event is stored",
                 advice="A COMMIT got no answer, and the event has not come again since. Do not change any rows: the"
@@ -123,7 +123,7 @@ def find_problems(
             )
         )
     if missing and not paused:  # its advice would come too early
-        found.append(
+        problems.append(
             Problem(
                 source="database",
                 title=f"Acknowledged events are missing: at least {missing:,}",
@@ -135,11 +135,11 @@ def find_problems(
                 urgent=True,
             )
         )
-    if refused > 0 and not repeated and not paused:
+    if refused > 0 and not handler_failure and not paused:
         uncounted = None if isinstance(backlog, str) else backlog.uncounted
-        found.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
+        problems.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
     if gone:
-        found.append(
+        problems.append(
             Problem(
                 source="database",
                 title=f"Acknowledged events are lost, and cannot be replayed: at least {gone:,}",
@@ -151,15 +151,15 @@ def find_problems(
             )
         )
     if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
-        found.append(lost_tasks_problem(lost_tasks))
+        problems.append(lost_tasks_problem(lost_tasks))
     if flows is not None and not paused:
         # A replay may still bring back a chord.
-        found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=MAX_UNSENT_S)
+        problems += flow_problems(flows._replace(lost=()) if missing else flows, late_s=MAX_UNSENT_S)
     if not paused:  # the lease is that of the backup
-        found += beat_problems(beat)
+        problems += beat_problems(beat)
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
-            found.append(
+            problems.append(
                 Problem(
                     source="Orbit",
                     title="Orbit does not say what is waiting",
@@ -170,11 +170,14 @@ def find_problems(
         unready = any(text for name, text in checks.items() if name != "worker")
         explained = paused or bool(database) or unready or backlog.stopped
         causes = [] if paused else backlog.failing.most_common()
-        found += (_failed_deliveries_problem(backlog, cause, repeated=bool(repeated)) for cause, _ in causes)
-        found += _waiting_deliveries_problems(
-            backlog, subscription_id, max(refused, 0), explained=explained, storing=storing
+        problems += (
+            _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure))
+            for cause, _ in causes
         )
-    return sorted(found, key=lambda one: not one.urgent)
+        problems += _waiting_deliveries_problems(
+            backlog, subscription_id, max(refused, 0), is_explained=explained, storing=storing
+        )
+    return sorted(problems, key=lambda problem: not problem.urgent)
 
 
 def _readiness_problems(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
@@ -197,16 +200,16 @@ def _readiness_problems(checks: Mapping[str, str | None], database: str | None) 
             urgent=True,
         )
     if "orbit" in failed:
-        check = (
+        hint = (
             "Orbit's node is a child of this process, which starts it again if it ends. It needs the database."
-            if reader.embedded
+            if runtime_advice.embedded
             else "Check that Orbit runs, and the proxy in front of it."
         )
         yield Problem(
             source="receiver: orbit",
             title="There is no connection to Orbit",
             advice="The receiver tries again by itself. The lines with “reconnecting” in its log have the reason."
-            f" {check} No event is lost: Orbit keeps them.",
+            f" {hint} No event is lost: Orbit keeps them.",
             section="ReceiverNotConnected",
             urgent=True,
         )
@@ -260,44 +263,46 @@ def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) ->
     )
 
 
-def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
+def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_keeps_failing: bool) -> Problem:
     """Describe the deliveries of one cause. With `repeated`, the handler has failed for several events in a row."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
-    manage = "" if reader.embedded else ", with a credential with the permission events:manage"
-    run = f"Then run this{manage} for the {expired:,} without attempts:" if expired and manage else "Then run:"
+    permission = "" if runtime_advice.embedded else ", with a credential with the permission events:manage"
+    lead_in = (
+        f"Then run this{permission} for the {expired:,} without attempts:" if expired and permission else "Then run:"
+    )
     if cause == DISCARDED:
-        title, advice = f"Orbit still has {results} that a person has discarded", f"Finish the discard{manage}:"
+        title, advice = f"Orbit still has {results} that a person has discarded", f"Finish the discard{permission}:"
         command = f"receiver quarantine discard --cause {DISCARDED}"
     elif cause is None:
-        title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {run}"
+        title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {lead_in}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
-        repair = f"`receiver quarantine list` has the details. {_FIX_HANDLER_ADVICE if _is_handler_failure(cause) else 'Remove the cause.'}"
-        if (errno := read_cause(cause).errno) and (what := meaning(errno)):
-            repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
+        fix = f"`receiver quarantine list` has the details. {_FIX_HANDLER_ADVICE if _is_handler_failure(cause) else 'Remove the cause.'}"
+        if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
+            fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
         if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
-            repair = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
+            fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
         if cause.startswith(_SLOW_BODY_CAUSES):
-            repair += _SLOW_BODY_ADVICE
+            fix += _SLOW_BODY_ADVICE
         advice = (
-            f"{_HANDLER_KEEPS_FAILING}. {repair} {run}"
-            if repeated and _is_handler_failure(cause)
-            else f"{repair} {run}"
+            f"{_HANDLER_KEEPS_FAILING}. {fix} {lead_in}"
+            if handler_keeps_failing and _is_handler_failure(cause)
+            else f"{fix} {lead_in}"
         )
-    stopped = _WINDOW_FULL if expired and backlog.stopped else ""
+    window_note = _WINDOW_FULL if expired and backlog.stopped else ""
     return Problem(
         source="Orbit",
         title=title,
-        advice=stopped + advice,
+        advice=window_note + advice,
         command=command,
         section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
-        urgent=cause != DISCARDED or bool(stopped),
+        urgent=cause != DISCARDED or bool(window_note),
         link=None if cause in {None, DISCARDED} else "#refused",
         # The advice for these has more than a retry can do.
         tasks=None
-        if stopped or cause in {None, DISCARDED} or (cause or "").startswith(_SLOW_BODY_CAUSES)
+        if window_note or cause in {None, DISCARDED} or (cause or "").startswith(_SLOW_BODY_CAUSES)
         else "result",
     )
 
@@ -307,7 +312,7 @@ def _is_handler_failure(cause: str | None) -> bool:
 
 
 def _waiting_deliveries_problems(
-    backlog: Backlog, subscription_id: str, refused: int, *, explained: bool, storing: bool
+    backlog: Backlog, subscription_id: str, refused: int, *, is_explained: bool, storing: bool
 ) -> Iterator[Problem]:
     """Yield the problems of deliveries that wait without a known cause of failure.
 
@@ -329,7 +334,7 @@ def _waiting_deliveries_problems(
             command=f"orbit sub resume {subscription_id}",
             section="OrbitDeliveriesWait",
         )
-    elif backlog.overdue_s > MAX_OVERDUE_S and not explained:
+    elif backlog.overdue_s > MAX_OVERDUE_S and not is_explained:
         yield Problem(
             source="Orbit",
             title=f"The oldest waiting event is {span(backlog.overdue_s)} old",

@@ -21,16 +21,16 @@ class EmptySearchCache(Generic[T]):
 
     def __init__(self, has_findings: Callable[[T], bool]) -> None:
         self._has_findings = has_findings
-        self._answers: dict[str, tuple[float, T]] = {}
+        self._entries: dict[str, tuple[float, T]] = {}
 
     async def answer(self, subscription_id: str, search: Callable[[], Awaitable[T]]) -> T:
         """Return a recent answer, or search again. Raises what `search` raises. Safe to cancel."""
         now = time.monotonic()
-        if (recent := self._answers.get(subscription_id)) is not None:
-            valid_until, answer = recent
+        if (cached := self._entries.get(subscription_id)) is not None:
+            valid_until, result = cached
             if now < valid_until:
-                return answer
-        answer = await search()
-        if not self._has_findings(answer):
-            self._answers[subscription_id] = (now + TTL_S, answer)
-        return answer
+                return result
+        result = await search()
+        if not self._has_findings(result):
+            self._entries[subscription_id] = (now + TTL_S, result)
+        return result

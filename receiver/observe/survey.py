@@ -82,8 +82,8 @@ class Survey(NamedTuple):
     def all_problems(self) -> list[Problem]:
         """Everything for which `status` exits with 1."""
         unanswered = [
-            Problem(source=source, title=f"A check got no answer: {source}", advice=why)
-            for source, _, why in (one.partition(": ") for one in self.unanswered)
+            Problem(source=source, title=f"A check got no answer: {source}", advice=reason)
+            for source, _, reason in (message.partition(": ") for message in self.unanswered)
         ]
         return [*self.problems, *unanswered, *([NO_QUARANTINE] if self.fields.get("quarantined", 0) is None else [])]
 
@@ -131,64 +131,70 @@ async def run_survey(
     coverage: dict[str, Any] = {}
     lost: RecentLostTasks | str = RecentLostTasks()
     if not isinstance(database, str) and not isinstance(backlog, str):
-        check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        loss = await result_or_reason(_check_missing_events(check, coverage, compare_s))
+        loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        loss = await result_or_reason(_check_missing_events(loss_check, coverage, compare_s))
         if database[SYMPTOMS_KEY]["outbox"] is not None:
-            rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
+            outbox_rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
-                find_recent_lost_tasks, client, rows, check.permanent_losses.removed_until, is_brief=is_brief
+                find_recent_lost_tasks,
+                client,
+                outbox_rows,
+                loss_check.permanent_losses.removed_until,
+                is_brief=is_brief,
             )
             lost = await result_or_reason(
                 _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
             )
-    found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
-    checks = found.pop(CHECKS_KEY, {})
+    fields = {
+        name: section[name] for section in (instance, database, loss) if isinstance(section, dict) for name in section
+    }
+    checks = fields.pop(CHECKS_KEY, {})
     if isinstance(backlog, str):
         checks["orbit"] = None  # our own answer has the reason
     else:
-        found |= _backlog_fields(backlog, found.get("quarantined") or 0)
-    signs = found.pop(SYMPTOMS_KEY, {})
-    wrong = find_problems(
+        fields |= _backlog_fields(backlog, fields.get("quarantined") or 0)
+    symptoms = fields.pop(SYMPTOMS_KEY, {})
+    problems = find_problems(
         checks,
         database if isinstance(database, str) else None,
         backlog,
         settings.subscription_id,
-        quarantined=found.get("quarantined"),
-        missing=found.get("missing_at_least"),
+        quarantined=fields.get("quarantined"),
+        missing=fields.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
-        doubt_s=found.pop(UNCONFIRMED_AGE_KEY, 0.0),
+        doubt_s=fields.pop(UNCONFIRMED_AGE_KEY, 0.0),
         lost_tasks=None if isinstance(lost, str) else lost.tasks,
-        **signs,
+        **symptoms,
     )
-    silent = _describe_unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
-    if "missing_unknown" in found:
-        silent.append(f"missing events: {found['missing_unknown']}")
-    found |= coverage
-    if (outbox := signs.get("outbox")) is not None:
+    unanswered = _describe_unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
+    if "missing_unknown" in fields:
+        unanswered.append(f"missing events: {fields['missing_unknown']}")
+    fields |= coverage
+    if (outbox := symptoms.get("outbox")) is not None:
         behind_s = round(outbox.behind_s, 1)
-        found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
-        found |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
+        fields |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
+        fields |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
         if not isinstance(lost, str):
-            found |= _non_empty_fields(
+            fields |= _non_empty_fields(
                 outbox_lost_at_least=len(lost.tasks.keys),
                 outbox_not_compared_until=lost.since and format_time(lost.since),
                 outbox_lost_unknown=lost.unfinished and as_typed(lost.unfinished),
             )
-    if (flows := signs.get("flows")) is not None:
-        found["flows_waiting"] = flows.waiting
-        found |= _non_empty_fields(
+    if (flows := symptoms.get("flows")) is not None:
+        fields["flows_waiting"] = flows.waiting
+        fields |= _non_empty_fields(
             flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
             notes=[as_typed(note) for note in describe_failed_chords(flows)],
         )
-    surveyed = Survey(found, wrong, silent)
+    surveyed = Survey(fields, problems, unanswered)
     # After a restore, the repair can bring back the tasks of a flow, so nobody should be advised to give that up.
-    needs_repair = signs.get("paused") or found.get("missing_at_least") or found.get("outbox_lost_at_least")
-    if outbox is None or isinstance(backlog, str) or needs_repair:
+    needs_recovery = symptoms.get("paused") or fields.get("missing_at_least") or fields.get("outbox_lost_at_least")
+    if outbox is None or isinstance(backlog, str) or needs_recovery:
         return surveyed
     stalls = StallReport()
     if flows is not None and flows.has_tables:
-        most = BRIEF_SEARCH_LIMIT if is_brief else SEARCH_LIMIT
-        stall_check = StallCheck(client, lanes, settings.subscription_id, limit=most)
+        limit = BRIEF_SEARCH_LIMIT if is_brief else SEARCH_LIMIT
+        stall_check = StallCheck(client, lanes, settings.subscription_id, limit=limit)
         find_stalls = partial(stall_check.run, min(compare_s, SEARCH_TIMEOUT_S))
         stalls = await (_STALLS_CACHE.answer(settings.subscription_id, find_stalls) if is_brief else find_stalls())
     internal = await result_or_reason(find_failing_internal_tasks(client, settings.subscription_id))
@@ -202,22 +208,22 @@ def _add_stalls(
     internal: list[FailingInternalTask] | str,
     cancelled: list[CancelledChord] | str,
 ) -> Survey:
-    found = list(stall_problems(stalls))
-    wrong = [*surveyed.problems, *(problem for problem in found if problem.urgent)]
+    findings = list(stall_problems(stalls))
+    problems = [*surveyed.problems, *(problem for problem in findings if problem.urgent)]
     notes = list(surveyed.fields.get("notes", ()))
     if not isinstance(internal, str):
         notes += [as_typed(internal_task_note(task)) for task in internal if task.is_over]
-        wrong += [internal_task_problem(task) for task in internal if not task.is_over]
+        problems += [internal_task_problem(task) for task in internal if not task.is_over]
     if not isinstance(cancelled, str):
-        wrong += map(cancelled_chord_problem, cancelled)
+        problems += map(cancelled_chord_problem, cancelled)
     stalled = [flow_status_fields(stall.flow) for stall in stalls.stalled]
     fields = surveyed.fields | _non_empty_fields(flows_stalled=stalled, flows_unchecked=stalls.unchecked, notes=notes)
-    silent = surveyed.unanswered + _describe_unanswered({"internal tasks": internal, "cancelled chords": cancelled})
-    return Survey(fields, wrong, silent, [problem for problem in found if not problem.urgent])
+    unanswered = surveyed.unanswered + _describe_unanswered({"internal tasks": internal, "cancelled chords": cancelled})
+    return Survey(fields, problems, unanswered, [problem for problem in findings if not problem.urgent])
 
 
 def _describe_unanswered(answers: dict[str, object]) -> list[str]:
-    return [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
+    return [f"{name}: {reason}" for name, reason in answers.items() if isinstance(reason, str)]
 
 
 def _non_empty_fields(**fields: object) -> dict[str, Any]:
@@ -225,22 +231,22 @@ def _non_empty_fields(**fields: object) -> dict[str, Any]:
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for state, number in backlog.deliveries.items():
         name = f"deliveries_{state.value.lower()}"
-        found[name] = number
+        fields[name] = number
         if state in backlog.capped:
-            found[f"{name}_capped"] = True
-    found["behind_s"] = round(backlog.behind_s, 1)
-    found["failing"] = max(backlog.failing.total(), quarantined)
-    found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
-    return found | _non_empty_fields(failing_uncounted=backlog.uncounted)
+            fields[f"{name}_capped"] = True
+    fields["behind_s"] = round(backlog.behind_s, 1)
+    fields["failing"] = max(backlog.failing.total(), quarantined)
+    fields["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
+    return fields | _non_empty_fields(failing_uncounted=backlog.uncounted)
 
 
-async def result_or_reason(asking: Coroutine[Any, Any, T]) -> T | str:
+async def result_or_reason(query: Coroutine[Any, Any, T]) -> T | str:
     """Return the answer, or why there is none."""
     try:
-        return await asking
+        return await query
     except (DatabaseError, OrbitError) as error:
         return explain_error(error)
     except (OSError, HTTPException) as error:
@@ -248,35 +254,35 @@ async def result_or_reason(asking: Coroutine[Any, Any, T]) -> T | str:
 
 
 async def _read_database_fields(
-    lane: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
+    lanes: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
 ) -> dict[str, Any] | str:
-    queries = Queries(lane, **settings.scope, budget_s=QUERY_TIMEOUT_S)
+    queries = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
     tables = await queries.tables()
-    found: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
         if table not in tables.sizes:
             return f"there is no table {table}; {_NO_TABLE_ADVICE}"
-        found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
-    signs = found[SYMPTOMS_KEY] = await read_symptoms(lane, settings, QUERY_TIMEOUT_S)
-    if lease := signs["beat"]:
-        beat = BeatStore(lane, settings.scope, budget_s=QUERY_TIMEOUT_S)
-        found |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
-    found["quarantined"] = None
-    if not await lane.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
-        waiting = await Quarantine(lane, **settings.scope).open_delivery_ids()
+        fields[f"{name}_rows_estimate"], fields[f"{name}_bytes"] = tables.sizes[table]
+    symptoms = fields[SYMPTOMS_KEY] = await read_symptoms(lanes, settings, QUERY_TIMEOUT_S)
+    if lease := symptoms["beat"]:
+        beat = BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S)
+        fields |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
+    fields["quarantined"] = None
+    if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
+        open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()
         with suppress(OrbitError):  # the question for the backlog reports it
-            waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
-        found["quarantined"] = len(waiting)
+            open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
+        fields["quarantined"] = len(open_ids)
     try:
         oldest, newest = await queries.time_range()
         if tables.searchable and not is_brief:
-            (found["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
+            (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
     except TooLarge as error:
-        return found | {"note": str(error)}
+        return fields | {"note": str(error)}
     if oldest is not None and newest is not None:
-        found |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
-        found[SYMPTOMS_KEY]["storing"] = (tables.now - newest).total_seconds() < RECENTLY_STORED_S
-    return found
+        fields |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
+        fields[SYMPTOMS_KEY]["storing"] = (tables.now - newest).total_seconds() < RECENTLY_STORED_S
+    return fields
 
 
 async def _check_missing_events(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:

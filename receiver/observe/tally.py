@@ -42,25 +42,25 @@ class PeriodCounter:
     times are those of `time.monotonic()`.
     """
 
-    def __init__(self, length_s: int, number: int) -> None:
+    def __init__(self, length_s: int, period_count: int) -> None:
         self.length_s = length_s
-        self._number = number
-        self._begun: deque[tuple[int, Totals]] = deque(maxlen=number)
+        self._period_count = period_count
+        self._totals_at_start: deque[tuple[int, Totals]] = deque(maxlen=period_count)
 
     def start_period(self, now: float, totals: Totals) -> None:
         """Record the totals before the first event of a period. Other calls do nothing."""
         period = int(now // self.length_s)
-        if not self._begun or self._begun[-1][0] != period:
-            self._begun.append((period, totals))
+        if not self._totals_at_start or self._totals_at_start[-1][0] != period:
+            self._totals_at_start.append((period, totals))
 
     def counts(self, now: float, totals: Totals) -> list[Totals]:
         """Return the number of events in each period until now, the oldest first. `totals` are the present ones."""
-        found: dict[int, Totals] = {}
-        for period, before in reversed(self._begun):
-            found[period] = Totals(totals.stored - before.stored, totals.others - before.others)
+        by_period: dict[int, Totals] = {}
+        for period, before in reversed(self._totals_at_start):
+            by_period[period] = Totals(totals.stored - before.stored, totals.others - before.others)
             totals = before
         newest = int(now // self.length_s)
-        return [found.get(period, Totals(0, 0)) for period in range(newest - self._number + 1, newest + 1)]
+        return [by_period.get(period, Totals(0, 0)) for period in range(newest - self._period_count + 1, newest + 1)]
 
 
 class Tally:
@@ -109,7 +109,7 @@ class Tally:
     def recent_totals(self) -> Totals:
         """The number of events of the last 15 minutes."""
         periods = self.last_15_minutes.counts(time.monotonic(), self.totals)
-        return Totals(sum(one.stored for one in periods), sum(one.others for one in periods))
+        return Totals(sum(period.stored for period in periods), sum(period.others for period in periods))
 
     @property
     def handler_failure(self) -> str | None:
@@ -136,9 +136,9 @@ class Tally:
                 todo=FIX_HANDLER_ADVICE,
             )
 
-    def record_stored(self, event: Event, applied: Applied, begun: float) -> None:
+    def record_stored(self, event: Event, applied: Applied, started_at: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""
-        self.durations.add(time.monotonic() - begun)
+        self.durations.add(time.monotonic() - started_at)
         if not applied.duplicate:
             now = time.time()
             self.last_stored_at = now

@@ -71,8 +71,8 @@ class UnstartedCount(NamedTuple):
 
 async def count_reviews(client: OrbitClient, within_s: float) -> ReviewCount | None:
     """Count the tasks that need review, or return None as `read_causes` does. Safe to cancel."""
-    counted = await read_causes(client, within_s)
-    return None if counted is None else sum_reviews(counted)
+    counts = await read_causes(client, within_s)
+    return None if counts is None else sum_reviews(counts)
 
 
 async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None:
@@ -95,21 +95,23 @@ async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
             queues = (await client.list_queues()).queues
     except (OrbitError, TimeoutError):
         return False
-    return any(one.paused for one in queues if one.queue_id == client.credentials.queue_id)
+    return any(queue.paused for queue in queues if queue.queue_id == client.credentials.queue_id)
 
 
-def sum_reviews(counted: TaskCauses) -> ReviewCount:
+def sum_reviews(counts: TaskCauses) -> ReviewCount:
     """Add up the tasks that need review."""
-    number = sum(one.open for one in counted.causes if one.state is TaskState.NEEDS_REVIEW)
-    return ReviewCount(number, TaskState.NEEDS_REVIEW in counted.incomplete)
+    number = sum(group.open for group in counts.causes if group.state is TaskState.NEEDS_REVIEW)
+    return ReviewCount(number, TaskState.NEEDS_REVIEW in counts.incomplete)
 
 
-def sum_unstarted(counted: TaskCauses) -> UnstartedCount:
+def sum_unstarted(counts: TaskCauses) -> UnstartedCount:
     """Add up the tasks that have failed while they waited for a start."""
     groups = [
-        one for one in counted.causes if one.state is TaskState.FAILED and one.cause in NOT_STARTED_CAUSES and one.open
+        group
+        for group in counts.causes
+        if group.state is TaskState.FAILED and group.cause in NOT_STARTED_CAUSES and group.open
     ]
-    causes = " ".join(f"--cause {cause}" for cause in sorted({one.cause for one in groups}))
+    causes = " ".join(f"--cause {cause}" for cause in sorted({group.cause for group in groups}))
     # A retry that has expired too is counted, so the command must not skip it.
     command = f"orbit task retry --all --again --state FAILED --exact {causes}"
-    return UnstartedCount(sum(one.open for one in groups), TaskState.FAILED in counted.incomplete, command)
+    return UnstartedCount(sum(group.open for group in groups), TaskState.FAILED in counts.incomplete, command)

@@ -12,12 +12,12 @@
   function show(fresh) {
     if (fresh.innerHTML === main().innerHTML) return;
     const focusable = () => [...main().querySelectorAll("a[href], pre, summary")];
-    const same = (one) => one.tagName === focused.tagName && one.href === focused.href;
+    const same = (element) => element.tagName === focused.tagName && element.href === focused.href;
     const focused = main().contains(document.activeElement) ? document.activeElement : null;
     const place = focused ? focusable().filter(same).indexOf(focused) : -1;
-    const scrolled = [...main().querySelectorAll("pre")].map((one) => one.scrollTop);
+    const scrolled = [...main().querySelectorAll("pre")].map((element) => element.scrollTop);
     main().replaceWith(fresh);
-    main().querySelectorAll("pre").forEach((one, at) => (one.scrollTop = scrolled[at] ?? 0));
+    main().querySelectorAll("pre").forEach((element, index) => (element.scrollTop = scrolled[index] ?? 0));
     if (focused) focusable().filter(same)[place]?.focus({ preventScroll: true });
   }
 
@@ -64,7 +64,7 @@
   if (all) {
     all.hidden = false;
     all.addEventListener("change", () => {
-      all.form.querySelectorAll("td input[type=checkbox]").forEach((one) => (one.checked = all.checked));
+      all.form.querySelectorAll("td input[type=checkbox]").forEach((checkbox) => (checkbox.checked = all.checked));
     });
   }
 })();

@@ -65,7 +65,7 @@ class DatabaseSnapshot(NamedTuple):
     oldest: datetime | None
     day: DayCounts | None
     refused: list[QuarantineEntry] | None
-    signs: Symptoms
+    symptoms: Symptoms
 
 
 class DayCounts(NamedTuple):
@@ -106,78 +106,82 @@ class PageData:
         self.quarantine = Quarantine(self.lanes, **settings.scope)
         self.outbox = Outbox(self.lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
         self.flows = FlowReader(self.lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
-        self._counted: dict[datetime, int] = {}
-        self._partial: set[datetime] = set()  # periods that could still get events when they were counted
+        self._counts_by_period: dict[datetime, int] = {}
+        self._open_periods: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
-        self._stored = Recent(self._ask_database, every_s=DATABASE_EVERY_S)
-        self._backlog = Recent(self._ask_orbit, every_s=ORBIT_EVERY_S)
+        self._snapshot = Recent(self._read_snapshot, every_s=DATABASE_EVERY_S)
+        self._backlog = Recent(self._read_backlog, every_s=ORBIT_EVERY_S)
         self.reviews = Recent(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
 
     async def close(self) -> None:
         """Cancel the running queries and requests, and close the connections."""
-        await self._stored.close()
+        await self._snapshot.close()
         await self._backlog.close()
         await self.reviews.close()
         await self.lanes.close()
 
     async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | str, Backlog | str]:
         """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
-        return await asyncio.gather(self.monitor.checks(), self._stored.get(), self._backlog.get())
+        return await asyncio.gather(self.monitor.checks(), self._snapshot.get(), self._backlog.get())
 
-    async def _ask_orbit(self) -> Backlog | str:
+    async def _read_backlog(self) -> Backlog | str:
         return await result_or_reason(read_backlog(self._client, self.settings.subscription_id, self.quarantine))
 
-    async def _ask_database(self) -> DatabaseSnapshot | str:
-        stored = await result_or_reason(self._read_tables())
-        if isinstance(stored, str) or not stored.tables.indexed:
-            return stored
-        return stored._replace(day=await self._day(stored.tables.now))
+    async def _read_snapshot(self) -> DatabaseSnapshot | str:
+        snapshot = await result_or_reason(self._read_tables())
+        if isinstance(snapshot, str) or not snapshot.tables.indexed:
+            return snapshot
+        return snapshot._replace(day=await self._count_day(snapshot.tables.now))
 
     async def _read_tables(self) -> DatabaseSnapshot | str:
         tables = await self.queries.tables()
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN) if "receiver_quarantine" in tables.sizes else None
-        signs = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
+        symptoms = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
         try:
             if tables.searchable:
                 events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
                 oldest, _ = await self.queries.time_range()
-                return DatabaseSnapshot(tables, events, oldest, None, refused, signs)
+                return DatabaseSnapshot(tables, events, oldest, None, refused, symptoms)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return DatabaseSnapshot(tables, None, None, None, refused, signs)
+        return DatabaseSnapshot(tables, None, None, None, refused, symptoms)
 
-    async def _day(self, now: datetime) -> DayCounts:
+    async def _count_day(self, now: datetime) -> DayCounts:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""
         current = now.replace(minute=now.minute // 15 * 15, second=0, microsecond=0)
-        begins = [current - place * PERIOD for place in range(PERIODS_PER_DAY)]
+        period_starts = [current - index * PERIOD for index in range(PERIODS_PER_DAY)]
         clock = time.monotonic
         if clock() >= self._recount_at:
-            self._counted = {begin: n for begin, n in self._counted.items() if begin not in self._partial}
-            self._partial.clear()
+            self._counts_by_period = {
+                begin: count for begin, count in self._counts_by_period.items() if begin not in self._open_periods
+            }
+            self._open_periods.clear()
             self._recount_at = clock() + RECOUNT_S
-        missing = [begin for begin in begins if begin not in self._counted]
-        half, stop, batch = clock() + COUNTING_BUDGET_S / 2, clock() + COUNTING_BUDGET_S, 1
+        missing = [begin for begin in period_starts if begin not in self._counts_by_period]
+        halfway, deadline, batch_size = clock() + COUNTING_BUDGET_S / 2, clock() + COUNTING_BUDGET_S, 1
         # With few events, many periods are counted at a time.
-        while missing and clock() < stop:
-            asked, missing = missing[:batch], missing[batch:]
+        while missing and clock() < deadline:
+            batch_starts, missing = missing[:batch_size], missing[batch_size:]
             try:
-                counts = await self.queries.count_stored([(begin, begin + PERIOD) for begin in asked])
+                counts = await self.queries.count_stored([(begin, begin + PERIOD) for begin in batch_starts])
             except (DatabaseError, TooLarge):
                 break
-            self._counted |= dict(zip(asked, counts, strict=True))
-            self._partial |= {begin for begin in asked if now <= begin + PERIOD + FINAL_AFTER}
-            batch *= 2 if clock() < half else 1
-        self._counted = {begin: count for begin, count in self._counted.items() if begin >= begins[-1]}
-        return DayCounts(begins[-1], [self._counted.get(begin) for begin in reversed(begins)])
+            self._counts_by_period |= dict(zip(batch_starts, counts, strict=True))
+            self._open_periods |= {begin for begin in batch_starts if now <= begin + PERIOD + FINAL_AFTER}
+            batch_size *= 2 if clock() < halfway else 1
+        self._counts_by_period = {
+            begin: count for begin, count in self._counts_by_period.items() if begin >= period_starts[-1]
+        }
+        return DayCounts(period_starts[-1], [self._counts_by_period.get(begin) for begin in reversed(period_starts)])
 
 
-async def result_or_reason(asking: Awaitable[T], within_s: float | None = None) -> T | str:
+async def result_or_reason(query: Awaitable[T], within_s: float | None = None) -> T | str:
     """Return what the database or Orbit says, or why there is no answer."""
     try:
         async with asyncio.timeout(within_s or QUERY_TIMEOUT_S):
-            return await asking
+            return await query
     except (DatabaseError, OrbitError) as error:
         return str(error)
     except TimeoutError:

@@ -78,7 +78,7 @@ class EventRow(NamedTuple):
     """An event in a list."""
 
     stored: StoredEvent
-    told: EventSummary
+    summary: EventSummary
 
 
 @asynccontextmanager
@@ -86,39 +86,39 @@ async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    facts = PageData(settings, client, monitor)
+    data = PageData(settings, client, monitor)
     try:
-        async with ReceiverPages(facts, client).site().served(access) as bound:
+        async with ReceiverPages(data, client).site().served(access) as bound:
             yield bound
     finally:
-        await facts.close()
+        await data.close()
 
 
 class ReceiverPages:
     """Fills the templates."""
 
-    def __init__(self, facts: PageData, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
+    def __init__(self, data: PageData, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
         self._behind_dashboard = behind_dashboard
         self._client = client
-        self._facts = facts
-        self._node = facts.monitor.node
+        self._data = data
+        self._node = data.monitor.node
 
     @property
     def links(self) -> dict[str, str]:
         """The titles of the overviews by their links, behind a dashboard."""
-        of_node = {} if self._node is None else {"tasks/orbit": "Inside Orbit"}
-        return {"results": "The results that this worker stores", **of_node}
+        node_links = {} if self._node is None else {"tasks/orbit": "Inside Orbit"}
+        return {"results": "The results that this worker stores", **node_links}
 
     def site(self, dashboard: Mapping[str, View] | None = None, share: Share | None = None) -> Site:
         """Return the site with all pages, and with those of a `dashboard`, which have the same `share`."""
         views: dict[str, View] = {
             "/results" if self._behind_dashboard else "/": self.overview,
-            "/events": partial(self._search, self.events),
-            "/find": partial(self._search, self.find),
+            "/events": partial(self._with_error_page, self.events),
+            "/find": partial(self._with_error_page, self.find),
         }
         if self._node is not None:
             views["/tasks"] = _redirect_to_tasks
-            views |= {f"/tasks/{path}": partial(self._of_node, self._node, path) for path in ("", "find")}
+            views |= {f"/tasks/{path}": partial(self._proxy_to_node, self._node, path) for path in ("", "find")}
             if self._behind_dashboard:
                 views |= {"/tasks/orbit": views["/tasks/"], "/tasks/": _redirect_to_top}
         return Site(
@@ -129,17 +129,17 @@ class ReceiverPages:
             behind_dashboard=self._behind_dashboard,
         )
 
-    async def _of_node(self, node: EmbeddedNodeClient, path: str, request: Request) -> Content | Page:
-        found = await node.page(path, self._for_node(request.query))
-        return found or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
+    async def _proxy_to_node(self, node: EmbeddedNodeClient, path: str, request: Request) -> Content | Page:
+        page = await node.page(path, self._query_for_node(request.query))
+        return page or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
 
-    def _for_node(self, query: Mapping[str, str]) -> dict[str, str]:
-        asked = {name: value for name, value in query.items() if name != BEHIND_DASHBOARD}
-        return asked | {BEHIND_DASHBOARD: "1"} if self._behind_dashboard else asked
+    def _query_for_node(self, query: Mapping[str, str]) -> dict[str, str]:
+        forwarded = {name: value for name, value in query.items() if name != BEHIND_DASHBOARD}
+        return forwarded | {BEHIND_DASHBOARD: "1"} if self._behind_dashboard else forwarded
 
-    async def _search(self, show: View, request: Request) -> Content | Page:
+    async def _with_error_page(self, view: View, request: Request) -> Content | Page:
         try:
-            return await show(request)
+            return await view(request)
         except InvalidValue as error:
             return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
         except TooLarge as error:
@@ -149,65 +149,67 @@ class ReceiverPages:
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
-        facts, tally = self._facts, self._facts.monitor.tally
-        (checks, stored, backlog), reviews, waiting = await asyncio.gather(
-            facts.read(), facts.reviews.get(), facts.monitor.waiting.get()
+        data, tally = self._data, self._data.monitor.tally
+        (checks, snapshot_or_reason, backlog), reviews, waiting = await asyncio.gather(
+            data.read(), data.reviews.get(), data.monitor.waiting.get()
         )
-        known = None if isinstance(stored, str) else stored
-        refused = [] if known is None else known.refused or []
-        signs: Mapping[str, Any] = {} if known is None else known.signs
-        wrong = find_problems(
+        snapshot = None if isinstance(snapshot_or_reason, str) else snapshot_or_reason
+        refused = [] if snapshot is None else snapshot.refused or []
+        symptoms: Mapping[str, Any] = {} if snapshot is None else snapshot.symptoms
+        problems = find_problems(
             checks,
-            stored if isinstance(stored, str) else None,
+            snapshot_or_reason if isinstance(snapshot_or_reason, str) else None,
             backlog,
-            facts.settings.subscription_id,
+            data.settings.subscription_id,
             quarantined=len(refused)
             if len(refused) < MAX_REFUSED_SHOWN
-            else await facts.monitor.quarantined() or MAX_REFUSED_SHOWN,
-            missing=facts.monitor.loss.missing,
-            gone=facts.monitor.loss.lost_for_good,
-            doubt_s=facts.monitor.health.oldest_doubt_s,
+            else await data.monitor.quarantined() or MAX_REFUSED_SHOWN,
+            missing=data.monitor.loss.missing,
+            gone=data.monitor.loss.lost_for_good,
+            doubt_s=data.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored_at < RECENTLY_STORED_S,
-            **signs,
+            **symptoms,
         )
         return self._content(
             "overview.html",
-            problems=wrong,
+            problems=problems,
             now=time.time(),
             asked_every_s=ORBIT_EVERY_S,
-            counts=facts.monitor.consumer.counts,
+            counts=data.monitor.consumer.counts,
             tally=tally,
             checks=checks,
             backlog=None if isinstance(backlog, str) else backlog,
-            stored=known,
+            stored=snapshot,
             reviews=reviews,
-            failed_chords=describe_failed_chords(flows) if (flows := signs.get("flows")) else [],
+            failed_chords=describe_failed_chords(flows) if (flows := symptoms.get("flows")) else [],
             waiting=waiting,
             counted=COUNTED,
             charts=[
                 _process_chart("Last 15 minutes", tally, tally.last_15_minutes, begin="15 min ago", unit="15 s"),
-                _inbox_chart(known.day)
-                if known is not None and known.day is not None
+                _inbox_chart(snapshot.day)
+                if snapshot is not None and snapshot.day is not None
                 else _process_chart(
                     "Last 24 hours, since the start", tally, tally.last_24_hours, begin="24 h ago", unit="15 min"
                 ),
             ],
             refused=refused,
-            events=None if known is None or known.events is None else [_event_row(one) for one in known.events],
+            events=None
+            if snapshot is None or snapshot.events is None
+            else [_event_row(event) for event in snapshot.events],
             index=CREATE_TIME_INDEX,
             ids={
-                "Receiver": facts.settings.consumer_name,
-                "Queue": facts.settings.credentials.queue_id,
-                "Subscription": facts.settings.subscription_id,
+                "Receiver": data.settings.consumer_name,
+                "Queue": data.settings.credentials.queue_id,
+                "Subscription": data.settings.subscription_id,
             },
         )
 
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
         at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
-        found = await self._facts.queries.events_before(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
-        rows = [_event_row(one) for one in found[:PAGE_SIZE]]
-        return self._content("events.html", events=rows, more=len(found) > PAGE_SIZE, before=moment(at))
+        events = await self._data.queries.events_before(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
+        rows = [_event_row(event) for event in events[:PAGE_SIZE]]
+        return self._content("events.html", events=rows, more=len(events) > PAGE_SIZE, before=moment(at))
 
     async def find(self, request: Request) -> Content | Page:
         """Show the task and the event with an id or a key. With `text`, also the result and the stored text.
@@ -216,45 +218,51 @@ class ReceiverPages:
         Celery's id stands for the newest task of its history.
         """
         key, as_id = parse_search(request.query.get("id", ""))
-        history = await self._history(key)
+        history = await self._read_celery_history(key)
         if history is not None and not isinstance(history, str):
             if self._node is not None and "only" not in request.query:
                 return _see_other(f"tasks/find?{urlencode({'id': key})}")
             key = as_id = history.tasks[-1].task_id
-        return await self._found(request, key, as_id, history)
+        return await self._search_results(request, key, as_id, history)
 
-    async def _found(
+    async def _search_results(
         self, request: Request, key: str, as_id: str | None, history: CeleryHistory | str | None
     ) -> Content | Page:
-        queries = self._facts.queries
-        wanted = as_id or key
+        queries = self._data.queries
+        id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
-            view, event = await queries.view(wanted), await queries.event(wanted)
-            refused = await self._facts.quarantine.search(as_id, key)
-            last = [] if view is None else await queries.events([view.last_event_id])
-            unsent = await add_flow_progress(
-                self._facts.flows, await self._facts.outbox.find_by_keys(key), members=True
+            view, event = await queries.view(id_or_key), await queries.event(id_or_key)
+            refused = await self._data.quarantine.search(as_id, key)
+            last_events = [] if view is None else await queries.events([view.last_event_id])
+            unsent = await add_flow_progress(self._data.flows, await self._data.outbox.find_by_keys(key), members=True)
+            keyed_events = (
+                []
+                if view or event
+                else await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
             )
-            keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
-            flow = None if view or event or keyed or unsent else await self._facts.flows.find(key)
-        about = summarize_event(last[0]) if last else EventSummary()
-        none: list[FailedResult] = []
+            flow = None if view or event or keyed_events or unsent else await self._data.flows.find(key)
+        summary = summarize_event(last_events[0]) if last_events else EventSummary()
+        no_failures: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
-            _resolved(none) if refused or event else self._failed(as_id, key),
-            _resolved(None) if view or event or keyed else self._has_task(key),
-            self._history(about.labels["id"]) if history is None and about.labels.get("id") else _resolved(history),
+            _resolved(no_failures) if refused or event else self._find_failed_results(as_id, key),
+            _resolved(None) if view or event or keyed_events else self._has_task(key),
+            self._read_celery_history(summary.labels["id"])
+            if history is None and summary.labels.get("id")
+            else _resolved(history),
         )
         runs = [] if history is None or isinstance(history, str) else history.tasks
-        if keyed:
-            return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed, outbox=unsent)
+        if keyed_events:
+            return self._content(
+                "keyed.html", key=key, events=keyed_events, refused=refused, failed=failed, outbox=unsent
+            )
         if has_task and not (refused or failed or "only" in request.query):
             return _see_other(f"tasks/find?{urlencode({'id': key})}")
         return self._content(
             "found.html",
             HTTPStatus.OK if view or event or unsent or has_task or runs or flow else HTTPStatus.NOT_FOUND,
-            id=wanted,
+            id=id_or_key,
             view=view,
-            about=about,
+            about=summary,
             history=history,
             runs=runs,
             arguments=as_id or option("--key", key),
@@ -268,11 +276,11 @@ class ReceiverPages:
             has_task=has_task,
         )
 
-    async def _history(self, celery_id: str) -> CeleryHistory | str | None:
+    async def _read_celery_history(self, celery_id: str) -> CeleryHistory | str | None:
         return await result_or_reason(history_of(self._client, celery_id), HISTORY_TIMEOUT_S)
 
-    async def _failed(self, task_id: str | None, key: str) -> list[FailedResult] | str:
-        subscription_id = self._facts.settings.subscription_id
+    async def _find_failed_results(self, task_id: str | None, key: str) -> list[FailedResult] | str:
+        subscription_id = self._data.settings.subscription_id
         return await result_or_reason(
             find_failed_results(self._client, subscription_id, task_id, key), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S
         )
@@ -281,13 +289,13 @@ class ReceiverPages:
         """Return whether the embedded Orbit has a page for an id or a key, or None if that is not known."""
         if self._node is None:
             return None
-        page = await self._node.page("find", self._for_node({"id": key}), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S)
+        page = await self._node.page("find", self._query_for_node({"id": key}), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S)
         return None if page is None else page.status is HTTPStatus.OK
 
-    async def _keyed(self, key: str, *, optional: bool) -> list[EventRow]:
+    async def _find_events_with_key(self, key: str, *, optional: bool) -> list[EventRow]:
         try:
             return [
-                _event_row(one) for one in reversed(await find_events_by_key(self._facts.queries, self._client, key))
+                _event_row(event) for event in reversed(await find_events_by_key(self._data.queries, self._client, key))
             ]
         except TooLarge:
             if optional:  # it can be an id, or the quarantine knows it
@@ -296,7 +304,7 @@ class ReceiverPages:
 
     def _content(self, template: str, status: HTTPStatus = HTTPStatus.OK, **values: Any) -> Content:
         common = {
-            "name": self._facts.settings.consumer_name,
+            "name": self._data.settings.consumer_name,
             "position": position_query,
             "task_names": self._task_names,
         }
@@ -305,7 +313,7 @@ class ReceiverPages:
     @property
     def _task_names(self) -> dict[str, str]:
         """The names of the app's Celery tasks, by their names in Orbit."""
-        app = self._facts.settings.handler
+        app = self._data.settings.handler
         if not isinstance(app, App) or app.celery is None:
             return {}
         return {name_of(name): name for name in list(app.celery.tasks)}
@@ -316,8 +324,8 @@ def position_query(event: StoredEvent) -> str:
     return f"at={format_time(event.accepted_at)}&id={event.event_id}"
 
 
-async def _resolved(answer: T) -> T:
-    return answer
+async def _resolved(value: T) -> T:
+    return value
 
 
 async def _redirect_to_tasks(_: Request) -> Page:
@@ -343,14 +351,14 @@ def _process_chart(title: str, tally: Tally, periods: PeriodCounter, *, begin: s
     now = datetime.now(UTC)
     first = now - timedelta(seconds=periods.length_s * len(counts))
     bars = [
-        Bar(good, bad, f"{first + place * timedelta(seconds=periods.length_s):%H:%M:%S}")
-        for place, (good, bad) in enumerate(counts)
+        Bar(good, bad, f"{first + index * timedelta(seconds=periods.length_s):%H:%M:%S}")
+        for index, (good, bad) in enumerate(counts)
     ]
     return chart(title, bars, begin=begin, unit=unit)
 
 
 def _inbox_chart(day: DayCounts) -> Chart:
     """Draw what all receivers with this name have stored."""
-    bars = [Bar(count or 0, 0, f"{day.begin + place * PERIOD:%H:%M}") for place, count in enumerate(day.counts)]
+    bars = [Bar(count or 0, 0, f"{day.begin + index * PERIOD:%H:%M}") for index, count in enumerate(day.counts)]
     title = "Last 24 hours, all receivers" + (" (still counting)" if None in day.counts else "")
     return chart(title, bars, begin="24 h ago", unit="15 min")

@@ -75,95 +75,99 @@ class StallCheck:
     def __init__(self, client: OrbitClient, lanes: Lane | LanePool, subscription_id: str, *, limit: int) -> None:
         self._client = client
         self._subscription_id = subscription_id
-        self._most = limit
+        self._limit = limit
         self._queue_id = client.credentials.queue_id
         self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
         self._flows = FlowReader(lanes, self._queue_id)
         self._outbox = Outbox(lanes, self._queue_id)
-        self._unchecked: str | None = None
+        self._unchecked_reason: str | None = None
 
     async def run(self, within_s: float = SEARCH_TIMEOUT_S) -> StallReport:
         """Return what was found in this time. Safe to cancel."""
         stalled: list[StalledFlow] = []
         try:
             async with asyncio.timeout(within_s):
-                sent_at = await self._open_joins()
-                stalled += await self._stalled_tasks([join for join in sent_at if not join.is_chord])
+                sent_at = await self._read_open_joins()
+                stalled += await self._find_stalled_tasks([join for join in sent_at if not join.is_chord])
                 if chords := {join: at for join, at in sent_at.items() if join.is_chord}:
-                    stalled += await self._stalled_chords(chords)
+                    stalled += await self._find_stalled_chords(chords)
         except TooManyTasks:
-            self._unchecked = f"more than {self._most:,} tasks are unfinished"
+            self._unchecked_reason = f"more than {self._limit:,} tasks are unfinished"
         except TimeoutError:
-            self._unchecked = "the search for their tasks takes too long"
+            self._unchecked_reason = "the search for their tasks takes too long"
         except (OrbitError, DatabaseError) as error:
-            self._unchecked = explain_error(error)
-        return StallReport(tuple(stalled), self._unchecked)
+            self._unchecked_reason = explain_error(error)
+        return StallReport(tuple(stalled), self._unchecked_reason)
 
-    async def _open_joins(self) -> dict[Join, datetime]:
+    async def _read_open_joins(self) -> dict[Join, datetime]:
         """A held task with `after` is a problem anyway. A held chord needs its other members to call its errback."""
         # With several queues in one database, a row that names none can belong to any.
         queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
         sent_at = {}
         for state in (JoinState.WAITING, JoinState.HELD):
-            rows = await self._rows.fetch(lookups.OLDEST_IN_STATE, state=state.value, most=self._most + 1)
-            if len(rows) > self._most:
-                self._unchecked = f"more than {self._most:,} flows are unfinished"
+            rows = await self._rows.fetch(lookups.OLDEST_IN_STATE, state=state.value, most=self._limit + 1)
+            if len(rows) > self._limit:
+                self._unchecked_reason = f"more than {self._limit:,} flows are unfinished"
             for *columns, created_at in rows:
                 join = Join._make(columns)
                 if created_at and join.queue_id in queues and (join.is_chord or state is JoinState.WAITING):
                     sent_at[join] = valid_time(created_at)
         return sent_at
 
-    async def _stalled_tasks(self, waiting: Sequence[Join]) -> list[StalledFlow]:
+    async def _find_stalled_tasks(self, waiting: Sequence[Join]) -> list[StalledFlow]:
         if not waiting:
             return []
         names = await self._outbox.receiver_names() or [""]
-        members: dict[str, str] = {}
+        dead_member_by_join: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
-            awaited = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
-            if dead := await self._without_result({task_id for _, _, task_id in awaited if task_id}):
+            pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
+            if without_result := await self._find_tasks_without_result(
+                {task_id for _, _, task_id in pending_members if task_id}
+            ):
                 # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
-                awaited = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
-                members |= {join_id: key for join_id, key, task_id in awaited if task_id in dead}
-        flows = await self._unchanged([join for join in waiting if join.id in members])
-        return [StalledFlow(flow, members[flow.join.id]) for flow in flows]
+                pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
+                dead_member_by_join |= {
+                    join_id: key for join_id, key, task_id in pending_members if task_id in without_result
+                }
+        flows = await self._keep_unchanged([join for join in waiting if join.id in dead_member_by_join])
+        return [StalledFlow(flow, dead_member_by_join[flow.join.id]) for flow in flows]
 
-    async def _without_result(self, task_ids: set[str]) -> set[str]:
+    async def _find_tasks_without_result(self, task_ids: set[str]) -> set[str]:
         """Return the tasks for which Orbit will deliver no further result."""
-        if not (valid := sorted(filter(has_orbit_form, task_ids))):
+        if not (valid_ids := sorted(filter(has_orbit_form, task_ids))):
             return task_ids
-        search = SearchTasks(subscription_id=self._subscription_id, task_ids=valid, limit=FOUND_MAX)
-        found = await search_tasks(self._client, search)
-        return task_ids - {run.task.task_id for run in found.tasks if _is_live(run)}
+        search = SearchTasks(subscription_id=self._subscription_id, task_ids=valid_ids, limit=FOUND_MAX)
+        page = await search_tasks(self._client, search)
+        return task_ids - {run.task.task_id for run in page.tasks if _is_live(run)}
 
-    async def _stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[StalledFlow]:
-        left = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
+    async def _find_stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[StalledFlow]:
+        suspects = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
-        live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._most)
-        async with aclosing(live.keys(lambda: min(sent_at[join] for join in left.values()))) as pages:
+        live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._limit)
+        async with aclosing(live.keys(lambda: min(sent_at[join] for join in suspects.values()))) as pages:
             async for keys in pages:
                 async for _, message in read_messages(self._rows, keys):
                     has_messages = True
                     has_unreadable |= not message.is_whole
-                    for chord in message.mentioned_groups(left):
-                        del left[chord]
-                if not left:
+                    for chord in message.mentioned_groups(suspects):
+                        del suspects[chord]
+                if not suspects:
                     return []
         flows = []
-        for flow in await self._unchanged(list(left.values())):
+        for flow in await self._keep_unchanged(list(suspects.values())):
             if has_unreadable or (has_messages and not is_searchable(flow.chord or "")):
-                self._unchecked = _UNREADABLE
+                self._unchecked_reason = _UNREADABLE
             else:
                 flows.append(flow)
-        return await self._explained(flows) if flows else []
+        return await self._explain_chords(flows) if flows else []
 
-    async def _unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
+    async def _keep_unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
         current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MAX_ROWS]]))
         return await self._flows.describe_first([Flow(join) for join in suspects if join in current], MAX_NAMED)
 
-    async def _explained(self, chords: Sequence[Flow]) -> list[StalledFlow]:
-        ignored = await self._ignored_members([flow.join for flow in chords[:MAX_NAMED]])
+    async def _explain_chords(self, chords: Sequence[Flow]) -> list[StalledFlow]:
+        ignored = await self._find_ignored_members([flow.join for flow in chords[:MAX_NAMED]])
         stalled = []
         for flow in chords[:MAX_NAMED]:
             join, member = flow.join, ignored.get(flow.join.id)
@@ -174,22 +178,25 @@ class StallCheck:
             stalled.append(StalledFlow(flow, member, may_be_sending=not is_certain))
         return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[MAX_NAMED:])]
 
-    async def _ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
+    async def _find_ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
         """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""
-        left = {join.id.removeprefix(CHORD_PREFIX): join for join in chords}
-        found: dict[str, str] = {}
+        remaining = {join.id.removeprefix(CHORD_PREFIX): join for join in chords}
+        member_by_join: dict[str, str] = {}
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
-        async for runs in search_pages(self._client, search, self._most):
-            ids = {run.task.key: run.task.labels[ID_LABEL] for run in runs if run.task.key and _is_ignored(run)}
-            leads = {key: message.mentioned_groups(left) async for key, message in read_messages(self._rows, list(ids))}
-            for key, member in ids.items():
-                for chord in leads.get(key, set()) & left.keys():
-                    join, member_id = left[chord], stored_id(member)
+        async for runs in search_pages(self._client, search, self._limit):
+            celery_ids = {run.task.key: run.task.labels[ID_LABEL] for run in runs if run.task.key and _is_ignored(run)}
+            chords_by_key = {
+                key: message.mentioned_groups(remaining)
+                async for key, message in read_messages(self._rows, list(celery_ids))
+            }
+            for key, member in celery_ids.items():
+                for chord in chords_by_key.get(key, set()) & remaining.keys():
+                    join, member_id = remaining[chord], stored_id(member)
                     if not await self._rows.fetch(lookups.HAS_ENDED, id=join.id, run=join.run, member=member_id):
-                        found[left.pop(chord).id] = member
-            if not left:
+                        member_by_join[remaining.pop(chord).id] = member
+            if not remaining:
                 break
-        return found
+        return member_by_join
 
 
 def _is_live(run: FoundTask) -> bool:

@@ -58,14 +58,14 @@ async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str)
     unfinished = await list_internal_tasks(
         client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING]
     )
-    repeated = [run for run in unfinished if run.task.attempt_count > 1]
+    retried = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
-    for run in sorted(repeated, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
+    for run in sorted(retried, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
             failing.append(FailingInternalTask(run, cause))
     ended = await list_internal_tasks(
-        client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], most=MAX_NAMED
+        client, subscription_id, [TaskState.FAILED, TaskState.NEEDS_REVIEW], limit=MAX_NAMED
     )
     return [*failing, *(FailingInternalTask(run, run.task.cause or "unknown") for run in ended)]
 
@@ -74,20 +74,23 @@ async def find_cancelled_chords(
     client: OrbitClient, lanes: Lane | LanePool, subscription_id: str
 ) -> list[CancelledChord]:
     """Return the chords that nobody has retried or dismissed. Raises OrbitError and NotCommitted. Safe to cancel."""
-    found = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
-    runs = {run.task.key: run for run in found if run.task.key}
+    cancelled = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
+    runs = {run.task.key: run for run in cancelled if run.task.key}
     rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
     chords = [row for row in await blocked.read_announcements(rows, list(runs)) if row.is_chord]
-    ids, large = [chord_join_id(row.chord) for row in chords if row.chord], [row.key for row in chords if not row.chord]
+    join_ids, keys_without_chord_id = (
+        [chord_join_id(row.chord) for row in chords if row.chord],
+        [row.key for row in chords if not row.chord],
+    )
     return [
         CancelledChord(join, runs[join.key])
-        for join in await lookups.fetch_by_ids_or_keys(rows, ids, large, JoinState.RELEASED)
+        for join in await lookups.fetch_by_ids_or_keys(rows, join_ids, keys_without_chord_id, JoinState.RELEASED)
         if join.state == JoinState.RELEASED and join.key and join.key in runs
     ]
 
 
 async def list_internal_tasks(
-    client: OrbitClient, subscription_id: str, states: list[TaskState], *, most: int = MAX_ROWS
+    client: OrbitClient, subscription_id: str, states: list[TaskState], *, limit: int = MAX_ROWS
 ) -> list[FoundTask]:
     """Return the newest in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
     search = SearchTasks(
@@ -95,11 +98,11 @@ async def list_internal_tasks(
         states=states,
         handlers=sorted(ANNOUNCEMENTS),
         announcements=True,
-        limit=min(most, FOUND_MAX),
+        limit=min(limit, FOUND_MAX),
     )
     runs: dict[str, FoundTask] = {}
     try:
-        async for page in search_pages(client, search, most):
+        async for page in search_pages(client, search, limit):
             runs |= {run.task.task_id: run for run in page if run.task.state in states}
     except HTTPError as error:
         # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
@@ -108,9 +111,9 @@ async def list_internal_tasks(
     return list(runs.values())
 
 
-async def search_pages(client: OrbitClient, search: SearchTasks, most: int) -> AsyncIterator[Sequence[FoundTask]]:
+async def search_pages(client: OrbitClient, search: SearchTasks, limit: int) -> AsyncIterator[Sequence[FoundTask]]:
     """Yield the pages of a search, with at most `most` tasks in all. Raises OrbitError. Safe to cancel."""
-    for _ in range(most // search.limit):
+    for _ in range(limit // search.limit):
         page = await search_tasks(client, search)
         yield page.tasks
         if not page.next:

@@ -43,11 +43,11 @@ class TooManyTasks(Exception):
 class LiveTaskScan:
     """One search among at most `most` tasks. `rows` has the queue's id as its scope."""
 
-    def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, most: int) -> None:
+    def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, limit: int) -> None:
         self._client = client
         self._subscription_id = subscription_id
         self._rows = rows
-        self._most = most
+        self._limit = limit
         self._seen: set[str] = set()
 
     async def keys(self, likely_since: Callable[[], datetime]) -> AsyncGenerator[list[str]]:
@@ -59,47 +59,47 @@ class LiveTaskScan:
         """
         began_at = await self._rows.now()
         sources = (
-            self._in_orbit(likely_since),
-            self._in_deliveries(),
-            self._in_outbox(began_at),
+            self._keys_in_orbit(likely_since),
+            self._keys_in_deliveries(),
+            self._keys_in_outbox(began_at),
             # Twice, because a failed attempt moves a task or a delivery back to a state that was already read.
-            self._in_orbit(None),
-            self._in_orbit(None),
-            self._in_deliveries(),
-            self._in_deliveries(),
-            self._in_outbox(began_at),
+            self._keys_in_orbit(None),
+            self._keys_in_orbit(None),
+            self._keys_in_deliveries(),
+            self._keys_in_deliveries(),
+            self._keys_in_outbox(began_at),
         )
         for source in sources:
             async for keys in source:
                 yield keys
 
-    def _unseen(self, names: Iterable[str]) -> set[str]:
+    def _take_unseen(self, names: Iterable[str]) -> set[str]:
         unseen = set(names) - self._seen
         self._seen |= unseen
-        if len(self._seen) > self._most:
+        if len(self._seen) > self._limit:
             raise TooManyTasks
         return unseen
 
-    async def _in_orbit(self, earliest: Callable[[], datetime] | None) -> AsyncIterator[list[str]]:
+    async def _keys_in_orbit(self, earliest: Callable[[], datetime] | None) -> AsyncIterator[list[str]]:
         for state in (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING):
             after = None
             while True:
                 since = None if earliest is None else earliest().replace(tzinfo=UTC)
                 page = await self._client.list_tasks(state, after=after, limit=_PAGE_SIZE, since=since)
-                unseen = self._unseen(task.key or task.task_id for task in page.tasks)
+                unseen = self._take_unseen(task.key or task.task_id for task in page.tasks)
                 keys = {task.key for task in page.tasks if task.key and task.payload_version == PAYLOAD_VERSION}
                 yield sorted(keys & unseen)
                 if not (after := page.next or None):
                     break
 
-    async def _in_deliveries(self) -> AsyncIterator[list[str]]:
+    async def _keys_in_deliveries(self) -> AsyncIterator[list[str]]:
         for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.EXPIRED):
             after = None
             while True:
                 page = await self._client.list_deliveries(
                     self._subscription_id, state=state, after=after, limit=_PAGE_SIZE
                 )
-                event_ids = sorted(self._unseen(delivery.event_id for delivery in page.deliveries))
+                event_ids = sorted(self._take_unseen(delivery.event_id for delivery in page.deliveries))
                 while event_ids:
                     texts = (await self._client.read_events(self._subscription_id, event_ids)).texts
                     del event_ids[: len(texts)]
@@ -108,10 +108,10 @@ class LiveTaskScan:
                 if not (after := page.next or None):
                     break
 
-    async def _in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
-        rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._most + 1)
+    async def _keys_in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
+        rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._limit + 1)
         for start in range(0, len(rows), _PAGE_SIZE):
-            yield sorted(self._unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE_SIZE]))
+            yield sorted(self._take_unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE_SIZE]))
 
 
 async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:

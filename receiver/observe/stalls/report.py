@@ -122,5 +122,5 @@ def internal_task_note(failing: FailingInternalTask) -> str:
 
 def _describe_internal_task(run: FoundTask) -> str:
     task, call = run.task, run.call
-    about = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
-    return f"The internal task {task.handler}{about}"
+    subject = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
+    return f"The internal task {task.handler}{subject}"

@@ -54,7 +54,7 @@ class TaskHistory(NamedTuple):
     sent_at: datetime | None = None
     worker: str = ""
     has_earlier: bool = False
-    steps: Sequence[TimelineEntry] = ()
+    timeline: Sequence[TimelineEntry] = ()
     failure: CeleryFailure | None = None
     flow: Flow | None = None
     members: Sequence[tuple[FlowMember, Task | None]] = ()
@@ -64,12 +64,12 @@ class TaskHistory(NamedTuple):
 
 async def find_task(reader: TaskReader, text: str) -> Task | None:
     """Return the task that has this `ref`, id or key, by its last run. Raises what `TaskReader` raises."""
-    if is_ref(text) and (named := await reader.by_refs([text])):
-        return await _follow_to_last_run(reader, named[0])
+    if is_ref(text) and (tasks := await reader.tasks_by_refs([text])):
+        return await _follow_to_last_run(reader, tasks[0])
     text = text.removeprefix(RUN_PREFIX) if as_orbit_id(text.removeprefix(RUN_PREFIX)) else text
-    for look in (_find_by_orbit_id, _find_by_celery_id, _find_by_key, _find_in_flows, _find_in_outbox):
-        if (found := await look(reader, text)) is not None:
-            return await _follow_to_last_run(reader, found)
+    for find in (_find_by_orbit_id, _find_by_celery_id, _find_by_key, _find_in_flows, _find_in_outbox):
+        if (task := await find(reader, text)) is not None:
+            return await _follow_to_last_run(reader, task)
     return None
 
 
@@ -87,21 +87,21 @@ def _is_key(text: str) -> bool:
 
 
 async def _read_task(reader: TaskReader, task_id: str) -> Task | None:
-    return next(iter(await reader.of_runs(await reader.runs([task_id]))), None)
+    return next(iter(await reader.tasks_from_runs(await reader.read_runs([task_id]))), None)
 
 
 async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
     """The id can also be that of an event or a delivery, as in the receiver's log."""
-    if (wanted := as_orbit_id(text)) is None:
+    if (orbit_id := as_orbit_id(text)) is None:
         return None
-    if (found := await _read_task(reader, wanted)) is not None:
-        return found
-    if refused := await reader.quarantine.search(wanted, None):
-        return (await reader.of_refusals(refused[:1]))[0]
-    view = await reader.inbox.view(wanted)
-    for stored in await reader.inbox.events([wanted if view is None else view.last_event_id]):
-        told = summarize_event(stored)
-        return (as_orbit_id(told.task_id) and await _read_task(reader, told.task_id)) or reader.of_stored(told)
+    if (task := await _read_task(reader, orbit_id)) is not None:
+        return task
+    if refused := await reader.quarantine.search(orbit_id, None):
+        return (await reader.tasks_from_quarantine(refused[:1]))[0]
+    view = await reader.inbox.view(orbit_id)
+    for stored in await reader.inbox.events([orbit_id if view is None else view.last_event_id]):
+        event = summarize_event(stored)
+        return (as_orbit_id(event.task_id) and await _read_task(reader, event.task_id)) or reader.task_from_inbox(event)
     return None
 
 
@@ -113,12 +113,12 @@ async def _find_by_celery_id(reader: TaskReader, text: str) -> Task | None:
 async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
     if not _is_key(text):
         return None
-    if rows := [one for one in await reader.outbox.find_by_keys([text]) if one.entry.state != RowState.SUBMITTED]:
-        return (await reader.of_unsent(rows[:1]))[0]
+    if rows := [row for row in await reader.outbox.find_by_keys([text]) if row.entry.state != RowState.SUBMITTED]:
+        return (await reader.tasks_from_outbox(rows[:1]))[0]
     if runs := await _list_runs_with_key(reader, text):
         return await _read_task(reader, runs[-1].task_id)
     refused = await reader.quarantine.search(None, text)
-    return (await reader.of_refusals(refused[:1]))[0] if refused else None
+    return (await reader.tasks_from_quarantine(refused[:1]))[0] if refused else None
 
 
 async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
@@ -129,7 +129,7 @@ async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
 async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
     for spelling in spellings_of(text):
         if (row := await reader.outbox.with_celery_id(spelling)) is not None:
-            return (await reader.of_unsent([row]))[0]
+            return (await reader.tasks_from_outbox([row]))[0]
     return None
 
 
@@ -137,8 +137,8 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
     rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
-    found = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
-    return found and await _follow_to_last_run(reader, found)
+    task = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
+    return task and await _follow_to_last_run(reader, task)
 
 
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
@@ -146,7 +146,7 @@ async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:
         return task
-    if not is_replaced(run) and not task.is_machinery:
+    if not is_replaced(run) and not task.is_internal:
         return task
     runs, _ = await _list_runs(reader, task)
     last = (runs and await _read_task(reader, runs[-1].task_id)) or task
@@ -171,20 +171,20 @@ async def _list_runs(reader: TaskReader, task: Task) -> tuple[list[TaskSummary],
 
 async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     """Read all that the page of a task shows. Raises what `TaskReader` raises."""
-    runs, celery = await _list_runs(reader, task)
+    runs, celery_history = await _list_runs(reader, task)
     run = task.facts.run
     attempts = (await reader.client.list_attempts(run.task.task_id, limit=_PAGE_SIZE)).attempts if run else []
     # An application can use an id again, so the run need not be the last one that Orbit finds by it.
     is_last = bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
-    failure = celery.failure or None if celery is not None and is_last else _last_failure(attempts)
+    failure = celery_history.failure or None if celery_history is not None and is_last else _last_failure(attempts)
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
         exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
-    of_result, is_body = await _read_result_timeline(reader, task)
+    result_entries, is_body = await _read_result_timeline(reader, task)
     # A worker only passes a body on. It runs later, and perhaps elsewhere.
-    by_workers = runs[:-1] if is_body and is_last else runs
-    steps = orbit_timeline(
-        by_workers,
+    worker_runs = runs[:-1] if is_body and is_last else runs
+    orbit_entries = orbit_timeline(
+        worker_runs,
         attempts if is_last and not is_body else [],
         await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:]),
     )
@@ -193,17 +193,19 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     receipts = await _count_receipts(reader, task)
     return TaskHistory(
         task=task,
-        call=celery.call if celery is not None and is_last and run is not None else task.call,
+        call=celery_history.call if celery_history is not None and is_last and run is not None else task.call,
         sent_at=sent_at,
         worker="" if is_body or run is None else run.task.worker or "",
-        has_earlier=celery is not None and celery.has_earlier,
-        steps=[
+        has_earlier=celery_history is not None and celery_history.has_earlier,
+        timeline=[
             *([TimelineEntry(sent_at, "Sent")] if sent_at else []),
-            *sorted([*steps, *of_result], key=lambda one: one.at),
+            *sorted([*orbit_entries, *result_entries], key=lambda entry: entry.at),
         ],
         failure=failure,
         flow=flow,
-        members=[(one, await _find_member_task(reader, one)) for one in (*flow.held_by, *flow.pending)] if flow else (),
+        members=[(member, await _find_member_task(reader, member)) for member in (*flow.held_by, *flow.pending)]
+        if flow
+        else (),
         receipts=min(receipts, MAX_RECEIPTS_COUNTED),
         has_more_receipts=receipts > MAX_RECEIPTS_COUNTED,
     )
@@ -217,10 +219,10 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
         return 0
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
     lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
-    found = await rows.fetch_if_migrated(
+    counted = await rows.fetch_if_migrated(
         histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
     )
-    return int(found[0][0]) if found else 0
+    return int(counted[0][0]) if counted else 0
 
 
 async def _find_member_task(reader: TaskReader, member: FlowMember) -> Task | None:
@@ -233,7 +235,7 @@ async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSumma
         return task.facts.unsent and task.facts.unsent.entry.created_at.replace(tzinfo=UTC)
     rows = await reader.outbox.find_by_keys([runs[0].key] if runs[0].key else [])
     return min(
-        [parse_time(runs[0].created_at, "created_at"), *(one.entry.created_at.replace(tzinfo=UTC) for one in rows)]
+        [parse_time(runs[0].created_at, "created_at"), *(row.entry.created_at.replace(tzinfo=UTC) for row in rows)]
     )
 
 
@@ -275,11 +277,11 @@ def _last_failure(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
 
 async def _read_audit_logs(reader: TaskReader, runs: Sequence[TaskSummary]) -> dict[str, list[AuditEntry]]:
     """A credential that may only look has no access to them, and retention may have just removed a run."""
-    found = {}
+    entries_by_run = {}
     for run in runs:
         try:
-            found[run.task_id] = (await reader.client.list_audit(run.task_id)).entries
+            entries_by_run[run.task_id] = (await reader.client.list_audit(run.task_id)).entries
         except HTTPError as error:
             if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
                 raise
-    return found
+    return entries_by_run

@@ -87,7 +87,7 @@ class TaskFilter:
     place: Location | None = None
     is_urgent: bool | None = None
 
-    def has(self, task: Task) -> bool:
+    def matches(self, task: Task) -> bool:
         """Whether a task meets all conditions."""
         at = changed_at(task)
         return (
@@ -112,7 +112,7 @@ class TaskPage(NamedTuple):
 class _Batch(NamedTuple):
     """Tasks of one source, each with the position behind it. `next` is None at the source's end."""
 
-    found: list[tuple[str, Task]]
+    entries: list[tuple[str, Task]]
     next: str | None
 
 
@@ -130,43 +130,47 @@ def changed_at(task: Task) -> datetime:
 
 async def read_page(
     reader: TaskReader,
-    wanted: TaskFilter,
+    task_filter: TaskFilter,
     limit: int,
-    positions: Cursors | None = None,
+    cursors: Cursors | None = None,
     within_s: float = SEARCH_TIMEOUT_S,
 ) -> TaskPage:
     """Return the first page, or that from `positions`. Raises InvalidValue, and what `TaskReader` raises."""
-    sources = _choose_sources(reader, wanted)
-    begins = dict.fromkeys(sources, "") if positions is None else {n: at for n, at in positions.items() if n in sources}
-    batches = {name: _Batch([], at) for name, at in begins.items()}
+    sources = _choose_sources(reader, task_filter)
+    start_cursors = (
+        dict.fromkeys(sources, "")
+        if cursors is None
+        else {name: cursor for name, cursor in cursors.items() if name in sources}
+    )
+    batches = {name: _Batch([], cursor) for name, cursor in start_cursors.items()}
 
-    async def read_on(names: Iterable[str], most: int) -> None:
-        going_on = {name: at for name in names if (at := batches[name].next) is not None}
-        for name, batch in (await _read_sources(sources, going_on, most)).items():
-            found = [(at, task) for at, task in batch.found if wanted.has(task)]
-            batches[name] = _Batch([*batches[name].found, *found], batch.next)
+    async def read_more(names: Iterable[str], batch_size: int) -> None:
+        open_cursors = {name: cursor for name in names if (cursor := batches[name].next) is not None}
+        for name, batch in (await _read_sources(sources, open_cursors, batch_size)).items():
+            matching = [(cursor, task) for cursor, task in batch.entries if task_filter.matches(task)]
+            batches[name] = _Batch([*batches[name].entries, *matching], batch.next)
 
-    stop, most = time.monotonic() + within_s, min(limit, FOUND_MAX)
+    deadline, batch_size = time.monotonic() + within_s, min(limit, FOUND_MAX)
     # Most tasks are in Orbit, so beside these, a few from each other source usually reach back further than the page.
-    main = [name for name in begins if name.startswith("orbit")] or list(begins)
-    others = [name for name in begins if name not in main]
-    await read_on(main, most)
-    await read_on(others, min(most, _SMALL_BATCH_SIZE))
-    await read_on(_sources_needing_more(batches, limit) & set(others), most)
-    while sum(len(one.found) for one in batches.values()) < limit and time.monotonic() < stop:
-        if all(one.next is None for one in batches.values()):
+    main_sources = [name for name in start_cursors if name.startswith("orbit")] or list(start_cursors)
+    other_sources = [name for name in start_cursors if name not in main_sources]
+    await read_more(main_sources, batch_size)
+    await read_more(other_sources, min(batch_size, _SMALL_BATCH_SIZE))
+    await read_more(_sources_needing_more(batches, limit) & set(other_sources), batch_size)
+    while sum(len(batch.entries) for batch in batches.values()) < limit and time.monotonic() < deadline:
+        if all(batch.next is None for batch in batches.values()):
             break
-        await read_on(begins, FOUND_MAX)
-    return merge_batches(batches, begins, limit)
+        await read_more(start_cursors, FOUND_MAX)
+    return merge_batches(batches, start_cursors, limit)
 
 
 def _sources_needing_more(batches: Mapping[str, _Batch], limit: int) -> set[str]:
     """Return the sources that have found some tasks, all of which belong on the page."""
-    newest = heapq.nlargest(limit, (changed_at(task) for batch in batches.values() for _, task in batch.found))
-    return {name for name, batch in batches.items() if batch.found and changed_at(batch.found[-1][1]) >= newest[-1]}
+    newest = heapq.nlargest(limit, (changed_at(task) for batch in batches.values() for _, task in batch.entries))
+    return {name for name, batch in batches.items() if batch.entries and changed_at(batch.entries[-1][1]) >= newest[-1]}
 
 
-async def read_unfinished_outside_orbit(reader: TaskReader, most: int) -> list[TaskPage]:
+async def read_unfinished_outside_orbit(reader: TaskReader, batch_size: int) -> list[TaskPage]:
     """Return about `most` of each sort of unfinished tasks that Orbit has not got yet, or takes for ended.
 
     Each source is read once for all states. A page's `next` only says that there are more.
@@ -174,75 +178,85 @@ async def read_unfinished_outside_orbit(reader: TaskReader, most: int) -> list[T
     sources: dict[str, _Source] = {
         "results": partial(_read_orbit, reader, _UNFINISHED_RESULTS, "results"),
         "given-up": partial(_read_discarded, reader, only_requested=True),
-        **{f"outbox{one}": partial(_read_next_to_send, reader, one) for one in reader.outbox.queue_ids},
+        **{f"outbox{queue_id}": partial(_read_next_to_send, reader, queue_id) for queue_id in reader.outbox.queue_ids},
     }
     return [
         TaskPage(
-            [task for _, task in batch.found if task.status.state in UNFINISHED_STATES],
+            [task for _, task in batch.entries if task.status.state in UNFINISHED_STATES],
             {} if batch.next is None else {name: batch.next},
         )
-        for name, batch in (await _read_sources(sources, dict.fromkeys(sources, ""), most)).items()
+        for name, batch in (await _read_sources(sources, dict.fromkeys(sources, ""), batch_size)).items()
     ]
 
 
-def merge_batches(batches: Mapping[str, _Batch], begins: Cursors, limit: int) -> TaskPage:
+def merge_batches(batches: Mapping[str, _Batch], start_cursors: Cursors, limit: int) -> TaskPage:
     """Take the newest of the sources' first tasks, again and again. No I/O."""
-    streams = [[(name, position, task) for position, task in batch.found] for name, batch in batches.items()]
-    taken = list(islice(heapq.merge(*streams, key=lambda one: changed_at(one[2]), reverse=True), limit))
-    after = {**begins, **{name: position for name, position, _ in taken}}
+    streams = [[(name, cursor, task) for cursor, task in batch.entries] for name, batch in batches.items()]
+    taken = list(islice(heapq.merge(*streams, key=lambda item: changed_at(item[2]), reverse=True), limit))
+    next_cursors = {**start_cursors, **{name: cursor for name, cursor, _ in taken}}
     for name, batch in batches.items():
-        if not batch.found or after[name] == batch.found[-1][0]:
+        if not batch.entries or next_cursors[name] == batch.entries[-1][0]:
             if batch.next is None:
-                del after[name]
+                del next_cursors[name]
             else:
-                after[name] = batch.next
+                next_cursors[name] = batch.next
     # The relay marks a row a moment after Orbit has got its task.
-    sent = {task.facts.run.task.key for _, _, task in taken if task.facts.run}
+    keys_in_orbit = {task.facts.run.task.key for _, _, task in taken if task.facts.run}
     return TaskPage(
-        [task for _, _, task in taken if not (task.facts.unsent and task.facts.unsent.entry.key in sent)], after
+        [task for _, _, task in taken if not (task.facts.unsent and task.facts.unsent.entry.key in keys_in_orbit)],
+        next_cursors,
     )
 
 
-async def _read_sources(sources: Mapping[str, _Source], positions: Cursors, most: int) -> dict[str, _Batch]:
+async def _read_sources(sources: Mapping[str, _Source], cursors: Cursors, batch_size: int) -> dict[str, _Batch]:
     try:
         async with asyncio.TaskGroup() as group:
-            reading = {name: group.create_task(sources[name](at, most)) for name, at in positions.items()}
+            reads = {name: group.create_task(sources[name](cursor, batch_size)) for name, cursor in cursors.items()}
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
-    return {name: one.result() for name, one in reading.items()}
+    return {name: read.result() for name, read in reads.items()}
 
 
-def _choose_sources(reader: TaskReader, wanted: TaskFilter) -> dict[str, _Source]:
+def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
     """A task can be in several sources. In a list of one state, it is only taken from that of its `_home_source`."""
-    if wanted.cause == HELD:
+    if task_filter.cause == HELD:
         return {"held": partial(_read_held, reader)}
     sources: dict[str, _Source] = {}
-    if wanted.place in {None, Location.OUTBOX}:
+    if task_filter.place in {None, Location.OUTBOX}:
         states = [
-            one for one in _OUTBOX_STATES.get(wanted.state, ()) if wanted.flows in {None, one is RowState.BLOCKED}
+            row_state
+            for row_state in _OUTBOX_STATES.get(task_filter.state, ())
+            if task_filter.flows in {None, row_state is RowState.BLOCKED}
         ]
         for state in states:
             for number, queue_id in enumerate(reader.outbox.queue_ids):
                 sources[f"{state}{number}"] = partial(_read_outbox, reader, state, queue_id)
-    if wanted.flows or wanted.cause == NOT_SENT or wanted.place is Location.OUTBOX:
+    if task_filter.flows or task_filter.cause == NOT_SENT or task_filter.place is Location.OUTBOX:
         return sources
-    for number, conditions in enumerate(_orbit_searches(reader, wanted)):
-        if wanted.state is None:
+    for number, conditions in enumerate(_orbit_searches(reader, task_filter)):
+        if task_filter.state is None:
             sources[f"orbit{number}"] = partial(_read_orbit, reader, conditions, None)
             continue
-        if wanted.place is not Location.RESULT:
+        if task_filter.place is not Location.RESULT:
             sources[f"orbit{number}"] = partial(
-                _read_orbit, reader, {**conditions, **_ORBIT_CONDITIONS[wanted.state]}, "orbit"
+                _read_orbit, reader, {**conditions, **_ORBIT_CONDITIONS[task_filter.state]}, "orbit"
             )
-        if wanted.state in _RESULT_CONDITIONS and wanted.place is not Location.ORBIT and wanted.is_urgent is not False:
-            unstored = {**conditions, **_RESULT_CONDITIONS[wanted.state]}
+        if (
+            task_filter.state in _RESULT_CONDITIONS
+            and task_filter.place is not Location.ORBIT
+            and task_filter.is_urgent is not False
+        ):
+            unstored = {**conditions, **_RESULT_CONDITIONS[task_filter.state]}
             sources[f"results{number}"] = partial(_read_orbit, reader, unstored, "results")
-    if wanted.place is Location.ORBIT:
+    if task_filter.place is Location.ORBIT:
         return sources
-    if wanted.state is DisplayState.FAILED and wanted.is_urgent is not False:
+    if task_filter.state is DisplayState.FAILED and task_filter.is_urgent is not False:
         sources["quarantined"] = partial(_read_quarantined, reader)
-    if wanted.state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING} and not wanted.is_urgent:
-        sources["given-up"] = partial(_read_discarded, reader, only_requested=wanted.state is DisplayState.WAITING)
+    if (
+        task_filter.state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING}
+        and not task_filter.is_urgent
+    ):
+        sources["given-up"] = partial(_read_discarded, reader, only_requested=task_filter.state is DisplayState.WAITING)
     return sources
 
 
@@ -257,28 +271,28 @@ def _home_source(task: Task) -> str:
     return "quarantine" if is_current else "results"
 
 
-def _orbit_searches(reader: TaskReader, wanted: TaskFilter) -> list[dict[str, Any]]:
+def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[str, Any]]:
     """Let Orbit leave out most of what is not wanted. A name takes two searches, because of the shared handlers."""
-    times = {name: format_time(at) for name, at in (("since", wanted.since), ("until", wanted.until)) if at}
-    if wanted.name:
-        name = name_of(wanted.name)
+    times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
+    if task_filter.name:
+        name = name_of(task_filter.name)
         return [times | {"handlers": [name]}, times | {"handlers": list(SHARED_HANDLERS), "task_label": name}]
-    if kinds := reader.queues.kinds_in(wanted.queue)[:KINDS_MAX]:
+    if kinds := reader.queues.kinds_in(task_filter.queue)[:KINDS_MAX]:
         handlers, versions, _ = (sorted(set(column)) for column in zip(*kinds, strict=True))
         return [times | {"handlers": handlers, "handler_versions": versions}]
     return [times]
 
 
 async def _read_orbit(
-    reader: TaskReader, conditions: Mapping[str, Any], home: str | None, at: str, most: int
+    reader: TaskReader, conditions: Mapping[str, Any], home: str | None, cursor: str, batch_size: int
 ) -> _Batch:
-    page = await reader.search(**conditions, **({"after": at} if at else {}), limit=most)
-    found = [
+    page = await reader.search(**conditions, **({"after": cursor} if cursor else {}), limit=batch_size)
+    entries = [
         (run.position, task)
-        for run, task in zip(page.tasks, await reader.of_runs(page.tasks), strict=True)
+        for run, task in zip(page.tasks, await reader.tasks_from_runs(page.tasks), strict=True)
         if _is_listed(run, task, home)
     ]
-    return _Batch(found, page.next or None)
+    return _Batch(entries, page.next or None)
 
 
 def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
@@ -289,63 +303,75 @@ def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
     return home in {None, _home_source(task)}
 
 
-async def _read_outbox(reader: TaskReader, state: RowState, queue_id: str, at: str, most: int) -> _Batch:
-    return await _outbox_batch(reader, await reader.outbox.page(state, queue_id, _parse_cursor(at), most), most)
+async def _read_outbox(reader: TaskReader, state: RowState, queue_id: str, cursor: str, batch_size: int) -> _Batch:
+    return await _outbox_batch(
+        reader, await reader.outbox.page(state, queue_id, _parse_cursor(cursor), batch_size), batch_size
+    )
 
 
-async def _read_next_to_send(reader: TaskReader, queue_id: str, _at: str, most: int) -> _Batch:
+async def _read_next_to_send(reader: TaskReader, queue_id: str, _cursor: str, batch_size: int) -> _Batch:
     """The oldest rows tell for how long a queue's tasks have waited."""
-    return await _outbox_batch(reader, await reader.outbox.next_to_send(queue_id, most), most)
+    return await _outbox_batch(reader, await reader.outbox.next_to_send(queue_id, batch_size), batch_size)
 
 
-async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], most: int) -> _Batch:
-    own = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
-    tasks = await reader.of_unsent(own)
-    found = [(_format_cursor(row.entry.due_at, row.entry.key), task) for row, task in zip(own, tasks, strict=True)]
-    return _Batch(found, _format_cursor(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == most else None)
+async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: int) -> _Batch:
+    user_rows = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
+    tasks = await reader.tasks_from_outbox(user_rows)
+    entries = [
+        (_format_cursor(row.entry.due_at, row.entry.key), task) for row, task in zip(user_rows, tasks, strict=True)
+    ]
+    return _Batch(
+        entries, _format_cursor(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == batch_size else None
+    )
 
 
-async def _read_held(reader: TaskReader, at: str, most: int) -> _Batch:
-    keys = sorted(key for key in await reader.flows.held_keys() if key > at)
-    rows = sorted(await reader.outbox.find_by_keys(keys[:most]), key=lambda one: one.entry.key)
-    found = [(row.entry.key, task) for row, task in zip(rows, await reader.of_unsent(rows), strict=True)]
-    return _Batch(found, keys[most - 1] if len(keys) > most else None)
+async def _read_held(reader: TaskReader, cursor: str, batch_size: int) -> _Batch:
+    keys = sorted(key for key in await reader.flows.held_keys() if key > cursor)
+    rows = sorted(await reader.outbox.find_by_keys(keys[:batch_size]), key=lambda row: row.entry.key)
+    entries = [(row.entry.key, task) for row, task in zip(rows, await reader.tasks_from_outbox(rows), strict=True)]
+    return _Batch(entries, keys[batch_size - 1] if len(keys) > batch_size else None)
 
 
-async def _read_quarantined(reader: TaskReader, at: str, most: int) -> _Batch:
+async def _read_quarantined(reader: TaskReader, cursor: str, batch_size: int) -> _Batch:
     """They are sorted by their first failure, because each further try changes the time of the last."""
-    after = _parse_cursor(at)
+    after = _parse_cursor(cursor)
     entries = sorted(
         (
-            one
-            for one in await reader.quarantine.list_open(2 * QUARANTINED_MOST)
-            if after is None or (one.first_seen_at, one.delivery_id) < after
+            entry
+            for entry in await reader.quarantine.list_open(2 * QUARANTINED_MOST)
+            if after is None or (entry.first_seen_at, entry.delivery_id) < after
         ),
-        key=lambda one: (one.first_seen_at, one.delivery_id),
+        key=lambda entry: (entry.first_seen_at, entry.delivery_id),
         reverse=True,
     )
-    positions = [_format_cursor(one.first_seen_at, one.delivery_id) for one in entries[:most]]
-    return _quarantine_batch(positions, await reader.of_refusals(entries[:most]), has_more=len(entries) > most)
+    cursors = [_format_cursor(entry.first_seen_at, entry.delivery_id) for entry in entries[:batch_size]]
+    return _quarantine_batch(
+        cursors, await reader.tasks_from_quarantine(entries[:batch_size]), has_more=len(entries) > batch_size
+    )
 
 
-async def _read_discarded(reader: TaskReader, at: str, most: int, *, only_requested: bool) -> _Batch:
-    rows = await reader.quarantine.list_discarded(_parse_cursor(at), most, only_requested=only_requested)
-    positions = [_format_cursor(when, one.delivery_id) for when, one in rows]
-    return _quarantine_batch(positions, await reader.of_refusals([one for _, one in rows]), has_more=len(rows) == most)
+async def _read_discarded(reader: TaskReader, cursor: str, batch_size: int, *, only_requested: bool) -> _Batch:
+    rows = await reader.quarantine.list_discarded(_parse_cursor(cursor), batch_size, only_requested=only_requested)
+    cursors = [_format_cursor(discarded_at, entry.delivery_id) for discarded_at, entry in rows]
+    return _quarantine_batch(
+        cursors, await reader.tasks_from_quarantine([entry for _, entry in rows]), has_more=len(rows) == batch_size
+    )
 
 
-def _quarantine_batch(positions: list[str], tasks: list[Task], *, has_more: bool) -> _Batch:
-    found = [(at, task) for at, task in zip(positions, tasks, strict=True) if _home_source(task) == "quarantine"]
-    return _Batch(found, positions[-1] if has_more else None)
+def _quarantine_batch(cursors: list[str], tasks: list[Task], *, has_more: bool) -> _Batch:
+    entries = [
+        (cursor, task) for cursor, task in zip(cursors, tasks, strict=True) if _home_source(task) == "quarantine"
+    ]
+    return _Batch(entries, cursors[-1] if has_more else None)
 
 
 def _format_cursor(at: datetime, name: str) -> str:
     return f"{valid_time(at).isoformat()} {name}"
 
 
-def _parse_cursor(position: str) -> tuple[datetime, str] | None:
-    at, _, name = position.partition(" ")
+def _parse_cursor(cursor: str) -> tuple[datetime, str] | None:
+    at, _, name = cursor.partition(" ")
     try:
-        return (datetime.fromisoformat(at).replace(tzinfo=None), name) if position else None
+        return (datetime.fromisoformat(at).replace(tzinfo=None), name) if cursor else None
     except ValueError:
         raise InvalidValue("The position", "must be that of an earlier page") from None

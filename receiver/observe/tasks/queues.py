@@ -29,23 +29,23 @@ class TaskKind(NamedTuple):
 class QueueDirectory:
     """What Orbit has said about the queues and the workers. No I/O."""
 
-    def __init__(self, listed: WorkerList, queue: Queue) -> None:
-        self.workers = listed.workers
+    def __init__(self, worker_list: WorkerList, queue: Queue) -> None:
+        self.workers = worker_list.workers
         self.is_all_paused = queue.paused
         self.paused = frozenset(queue.paused_names or ())
-        self._names = {
-            TaskKind(one.handler, one.handler_version, one.payload_version): name
-            for name, kinds in listed.queue_names.items()
-            for one in kinds
+        self._name_by_kind = {
+            TaskKind(kind.handler, kind.handler_version, kind.payload_version): name
+            for name, kinds in worker_list.queue_names.items()
+            for kind in kinds
         }
-        self.names = sorted(listed.queue_names.keys() | self.paused)
+        self.names = sorted(worker_list.queue_names.keys() | self.paused)
 
     def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
         plain = kind._replace(handler_version=plain_version(kind.handler_version))  # no worker may have had its key
         return (
-            self._names.get(kind)
-            or self._names.get(plain)
+            self._name_by_kind.get(kind)
+            or self._name_by_kind.get(plain)
             or queue_name_in_version(kind.handler_version)
             or UNKNOWN_QUEUE
         )
@@ -54,23 +54,27 @@ class QueueDirectory:
         """Return the kinds of the user's tasks in a queue."""
         if name not in self.names and name not in {"", UNKNOWN_QUEUE}:  # only a sender has named it
             return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
-        return [kind for kind, own in self._names.items() if own == name and kind.handler not in ANNOUNCEMENTS]
+        return [
+            kind
+            for kind, queue_name in self._name_by_kind.items()
+            if queue_name == name and kind.handler not in ANNOUNCEMENTS
+        ]
 
     def workers_of(self, name: str) -> list[WorkerRecord]:
         """Return the workers that say that they take tasks from a queue."""
-        return [one for one in self.workers if name in one.queue_names and not one.draining]
+        return [worker for worker in self.workers if name in worker.queue_names and not worker.draining]
 
     def is_unserved(self, name: str) -> bool:
         """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
-        return not self.workers_of(name) and all(one.queue_names for one in self.workers if not one.draining)
+        return not self.workers_of(name) and all(worker.queue_names for worker in self.workers if not worker.draining)
 
     def missing_key(self, kind: TaskKind) -> str | None:
         """Return the id of the key that these tasks need, if their queue has workers, but none with that key."""
         if (key_id := key_id_in(kind.handler_version)) is None:
             return None
         name = self.name_of(kind)
-        workers = self.workers_of(name) or [one for one in self.workers if not one.draining]
-        return key_id if workers and not any(key_id in one.key_ids for one in workers) else None
+        workers = self.workers_of(name) or [worker for worker in self.workers if not worker.draining]
+        return key_id if workers and not any(key_id in worker.key_ids for worker in workers) else None
 
     def obstacle_for(self, kind: TaskKind, name: str) -> str | None:
         """Like `obstacle_in`, for the tasks of a kind in the queue with this name."""

@@ -81,7 +81,7 @@ class Task:
     facts: TaskFacts
 
     @property
-    def is_machinery(self) -> bool:
+    def is_internal(self) -> bool:
         """Whether this run only tells Celery of another task's end, and needs nobody."""
         run = self.facts.run
         return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
@@ -132,106 +132,124 @@ class TaskReader:
         if (workers := await none_if_unsupported(client.list_workers())) is None:
             raise OrbitTooOld
         page = await client.list_queues()
-        queue = next(one for one in page.queues if one.queue_id == settings.credentials.queue_id)
+        queue = next(queue for queue in page.queues if queue.queue_id == settings.credentials.queue_id)
         return cls(settings, client, lanes, QueueDirectory(workers, queue), now.replace(tzinfo=UTC))
 
     async def search(self, **conditions: Any) -> FoundTasks:
         """Ask Orbit with the members of `SearchTasks`."""
         return await search_tasks(self.client, SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
 
-    async def runs(self, task_ids: Sequence[str]) -> list[FoundTask]:
+    async def read_runs(self, task_ids: Sequence[str]) -> list[FoundTask]:
         """Return the runs with these ids that Orbit has."""
         return (await self.search(task_ids=list(task_ids), limit=len(task_ids))).tasks if task_ids else []
 
-    async def by_refs(self, refs: Sequence[str]) -> list[Task]:
+    async def tasks_by_refs(self, refs: Sequence[str]) -> list[Task]:
         """Return those of the tasks that still exist. A row of the outbox can have become a run in Orbit since."""
         ids, keys, deliveries = (
-            [one.removeprefix(kind) for one in refs if one.startswith(kind)] for kind in REF_PREFIXES
+            [ref.removeprefix(prefix) for ref in refs if ref.startswith(prefix)] for prefix in REF_PREFIXES
         )
         rows = await self.outbox.find_by_keys(keys)
-        sent = [one.entry.task_id for one in rows if one.entry.state == RowState.SUBMITTED and one.entry.task_id]
+        submitted_ids = [
+            row.entry.task_id for row in rows if row.entry.state == RowState.SUBMITTED and row.entry.task_id
+        ]
         return [
-            *await self.of_runs(await self.runs(list(dict.fromkeys([*ids, *sent])))),
-            *await self.of_unsent([one for one in rows if one.entry.state != RowState.SUBMITTED]),
-            *await self.of_refusals(await self.quarantine.find_unstored(deliveries)),
+            *await self.tasks_from_runs(await self.read_runs(list(dict.fromkeys([*ids, *submitted_ids])))),
+            *await self.tasks_from_outbox([row for row in rows if row.entry.state != RowState.SUBMITTED]),
+            *await self.tasks_from_quarantine(await self.quarantine.find_unstored(deliveries)),
         ]
 
-    async def of_runs(self, runs: Sequence[FoundTask]) -> list[Task]:
+    async def tasks_from_runs(self, runs: Sequence[FoundTask]) -> list[Task]:
         """Return the tasks of runs in Orbit, in the same order."""
-        deliveries = {one.task.task_id: one.delivery for one in runs if one.delivery}
-        unacknowledged = [task_id for task_id, one in deliveries.items() if one.state is not DeliveryState.ACKED]
-        entries = await self.quarantine.find_unstored([one.delivery_id for one in deliveries.values()])
-        refusals = {one.task_id: one for one in entries}
+        deliveries = {run.task.task_id: run.delivery for run in runs if run.delivery}
+        unacknowledged = [
+            task_id for task_id, delivery in deliveries.items() if delivery.state is not DeliveryState.ACKED
+        ]
+        entries = await self.quarantine.find_unstored([delivery.delivery_id for delivery in deliveries.values()])
+        refusals = {entry.task_id: entry for entry in entries}
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
         stored_versions = {task_id: version for task_id, version, *_ in views}
-        sent = [_submission_from_run(one) for one in runs]
-        waiting = [what.target for what, one in zip(sent, runs, strict=True) if one.task.state is TaskState.WAITING]
+        submissions = [_submission_from_run(run) for run in runs]
+        waiting = [
+            submission.target
+            for submission, run in zip(submissions, runs, strict=True)
+            if run.task.state is TaskState.WAITING
+        ]
         revocations = await find_revocations(self._rows, waiting) or []
         tasks = []
-        for what, run in zip(sent, runs, strict=True):
+        for submission, run in zip(submissions, runs, strict=True):
             task_id, created_at = run.task.task_id, parse_time(run.task.created_at, "created_at")
             refusal = refusals.get(task_id)
             facts = TaskFacts(
                 run=run,
                 refusal=refusal,
                 is_stored=refusal is None and stored_versions.get(task_id, 0) >= int(run.task.version),
-                is_revoked=run.task.state not in OVER and _is_revoked(what, created_at, revocations),
+                is_revoked=run.task.state not in OVER and _is_revoked(submission, created_at, revocations),
                 now=self.now,
             )
-            tasks.append(self._task(what, facts))
+            tasks.append(self._build_task(submission, facts))
         return tasks
 
-    async def of_unsent(self, rows: Sequence[UnsentTask]) -> list[Task]:
+    async def tasks_from_outbox(self, rows: Sequence[UnsentTask]) -> list[Task]:
         """Return the tasks of rows in the outbox, in the same order."""
-        blocked = [one.entry.key for one in rows if one.entry.state == RowState.BLOCKED]
-        flows = {(one.join.key, one.join.queue_id): one for one in await self.flows.of_keys(blocked)}
-        sent = [_submission_from_outbox(one) for one in rows]
-        revocations = await find_revocations(self._rows, [one.target for one in sent]) or []
+        blocked = [row.entry.key for row in rows if row.entry.state == RowState.BLOCKED]
+        flows = {(flow.join.key, flow.join.queue_id): flow for flow in await self.flows.of_keys(blocked)}
+        submissions = [_submission_from_outbox(row) for row in rows]
+        revocations = await find_revocations(self._rows, [submission.target for submission in submissions]) or []
         return [
-            self._task(
-                what,
+            self._build_task(
+                submission,
                 TaskFacts(
                     unsent=row,
                     flow=flows.get((row.entry.key, row.entry.queue_id)),
-                    is_revoked=_is_revoked(what, row.entry.created_at, revocations),
+                    is_revoked=_is_revoked(submission, row.entry.created_at, revocations),
                     now=self.now,
                 ),
             )
-            for what, row in zip(sent, rows, strict=True)
+            for submission, row in zip(submissions, rows, strict=True)
         ]
 
-    async def of_refusals(self, entries: Sequence[QuarantineEntry]) -> list[Task]:
+    async def tasks_from_quarantine(self, entries: Sequence[QuarantineEntry]) -> list[Task]:
         """Return the tasks of results in the quarantine, in the same order. Orbit may have removed them."""
-        runs = {one.task.task_id: one for one in await self.runs([one.task_id for one in entries if one.task_id])}
+        runs = {
+            run.task.task_id: run for run in await self.read_runs([entry.task_id for entry in entries if entry.task_id])
+        }
         events = await self.quarantine.read_abridged_events(
-            [one.delivery_id for one in entries if one.task_id not in runs]
+            [entry.delivery_id for entry in entries if entry.task_id not in runs]
         )
         tasks = []
         for entry in entries:
             run, ref = runs.get(entry.task_id or ""), f"{DELIVERY_PREFIX}{entry.delivery_id}"
-            what = _submission_from_run(run) if run else _submission_from_event(ref, events.get(entry.delivery_id, ""))
-            tasks.append(self._task(replace(what, ref=ref), TaskFacts(run=run, refusal=entry, now=self.now)))
+            submission = (
+                _submission_from_run(run) if run else _submission_from_event(ref, events.get(entry.delivery_id, ""))
+            )
+            tasks.append(
+                self._build_task(replace(submission, ref=ref), TaskFacts(run=run, refusal=entry, now=self.now))
+            )
         return tasks
 
-    def of_stored(self, told: EventSummary) -> Task:
+    def task_from_inbox(self, event: EventSummary) -> Task:
         """Return a task of which only the inbox still knows."""
-        what = _Submission(f"{RUN_PREFIX}{told.task_id}", told.key, TaskKind(told.handler, "", ""), told.labels, None)
-        return self._task(what, TaskFacts(stored=told, now=self.now))
+        submission = _Submission(
+            f"{RUN_PREFIX}{event.task_id}", event.key, TaskKind(event.handler, "", ""), event.labels, None
+        )
+        return self._build_task(submission, TaskFacts(stored=event, now=self.now))
 
-    def _task(self, what: _Submission, facts: TaskFacts) -> Task:
+    def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
         # An announcement stands for its task, such as the callback of a chord, and so has that task's queue.
-        stands_for = what.call.name if what.call and what.kind.handler in ANNOUNCEMENTS else ""
-        queue = self.queues.name_of(TaskKind(name_of(stands_for), "v1", PAYLOAD_VERSION) if stands_for else what.kind)
-        facts = replace(facts, obstacle=self.queues.obstacle_for(what.kind, queue))
-        is_celery = what.call is not None or facts.stored is not None
+        announced_name = submission.call.name if submission.call and submission.kind.handler in ANNOUNCEMENTS else ""
+        queue = self.queues.name_of(
+            TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
+        )
+        facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
+        is_celery = submission.call is not None or facts.stored is not None
         return Task(
-            ref=what.ref,
-            id=(is_celery and what.labels.get(ID_LABEL)) or what.key or what.ref.partition(":")[2],
-            name=application_task_name(what.kind.handler, what.labels, what.call),
-            arguments=format_arguments(what.call),
+            ref=submission.ref,
+            id=(is_celery and submission.labels.get(ID_LABEL)) or submission.key or submission.ref.partition(":")[2],
+            name=application_task_name(submission.kind.handler, submission.labels, submission.call),
+            arguments=format_arguments(submission.call),
             queue=queue,
-            labels=what.labels,
-            call=what.call,
+            labels=submission.labels,
+            call=submission.call,
             status=decide_status(facts),
             facts=facts,
         )
@@ -248,13 +266,15 @@ def format_arguments(call: CeleryCall | None) -> str:
     """Return the arguments as Celery shows them, which respects what their sender has hidden. No I/O."""
     if call is None:
         return ""
-    return " ".join(one for one in (call.argsrepr, call.kwargsrepr) if one not in {"", "()", "[]", "{}"})
+    return " ".join(text for text in (call.argsrepr, call.kwargsrepr) if text not in {"", "()", "[]", "{}"})
 
 
-def _is_revoked(what: _Submission, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]) -> bool:
-    own, sent_at = what.target, created_at.replace(tzinfo=None)
-    reach_s = _REVOCATION_TTL_S if own.kind == "id" else 0
-    return any(revocation.covers(sent_at, reach_s) for revoked, revocation in revocations if revoked == own)
+def _is_revoked(
+    submission: _Submission, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]
+) -> bool:
+    target, sent_at = submission.target, created_at.replace(tzinfo=None)
+    ttl_s = _REVOCATION_TTL_S if target.kind == "id" else 0
+    return any(revocation.covers(sent_at, ttl_s) for revoked, revocation in revocations if revoked == target)
 
 
 def _submission_from_run(run: FoundTask) -> _Submission:
@@ -279,12 +299,12 @@ class _Event(msgspec.Struct):
 def _submission_from_event(ref: str, text: str) -> _Submission:
     """The event of an `exactly_once` task has its payload. An event has no versions, but most tasks have the first."""
     try:
-        told = msgspec.json.decode(text, type=EventSummary)
+        event = msgspec.json.decode(text, type=EventSummary)
     except (msgspec.MsgspecError, RecursionError):
-        told = EventSummary(handler="(unreadable)")
+        event = EventSummary(handler="(unreadable)")
     try:
         call = call_in(bytes(msgspec.json.decode(text, type=_Event).result.payload).decode())
     except (msgspec.MsgspecError, RecursionError):
         call = call_in("")
-    kind = TaskKind(told.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
-    return _Submission(ref, told.key, kind, told.labels, call if call.name else None)
+    kind = TaskKind(event.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
+    return _Submission(ref, event.key, kind, event.labels, call if call.name else None)

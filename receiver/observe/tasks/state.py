@@ -128,8 +128,8 @@ class TaskStatus:
 
 def decide_status(facts: TaskFacts) -> TaskStatus:
     """Decide the state of a task."""
-    if (found := _unstored_result_status(facts)) is not None:
-        return found
+    if (status := _unstored_result_status(facts)) is not None:
+        return status
     if facts.run is not None:
         return _orbit_status(facts.run, facts)
     if facts.unsent is not None:
@@ -146,7 +146,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
         return None
     at = refusal.first_seen_at.replace(tzinfo=UTC) if refusal else facts.now
     if run is not None:
-        at = _time(run.task.updated_at)
+        at = _parse_time(run.task.updated_at)
     cause = strip_outcome_prefix(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
     is_given_up = (refusal is not None and refusal.state is Keeping.DISCARDED) or (
         delivery is not None and delivery.state is DeliveryState.DISCARDED
@@ -154,7 +154,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     if is_given_up:
         return _discarded_result_status(facts, at, cause)
     if delivery is not None and delivery.cause == RETRYING and delivery.state is not DeliveryState.EXPIRED:
-        due_at = _time(delivery.lease_until) if delivery.lease_until else facts.now
+        due_at = _parse_time(delivery.lease_until) if delivery.lease_until else facts.now
         state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
         return TaskStatus(state, Location.RESULT, due_at, "It has asked for a retry.")
     if refusal is not None or (delivery is not None and (delivery.cause or delivery.state is DeliveryState.EXPIRED)):
@@ -209,13 +209,13 @@ def _describe_next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery
 def _orbit_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
     if is_replaced(run):
         return TaskStatus(
-            DisplayState.WAITING, Location.ORBIT, _time(run.task.updated_at), "Its next run is on its way."
+            DisplayState.WAITING, Location.ORBIT, _parse_time(run.task.updated_at), "Its next run is on its way."
         )
     return _ended_status(run.task) if run.task.state in OVER else _unfinished_status(run, facts)
 
 
 def _ended_status(task: TaskSummary) -> TaskStatus:
-    at = _time(task.updated_at)
+    at = _parse_time(task.updated_at)
     cause, code = task.cause or "", task.error_code or task.cause or ""
     if task.state is TaskState.NEEDS_REVIEW:
         detail = explain_cause(cause) or "It may have done a part of its work."
@@ -254,18 +254,18 @@ def _unfinished_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
     task = run.task
     if task.state is TaskState.WAITING:
         effect = PossibleEffect.UNKNOWN if task.effect_uncertain else None
-        return _not_started_status(_time(run.available_at), Location.ORBIT, facts, effect)
+        return _not_started_status(_parse_time(run.available_at), Location.ORBIT, facts, effect)
     where = f"It runs on {task.worker}." if task.worker else "It runs on a worker of an older release."
     if run.concurrency_key:
         where += f" It holds the concurrency key {run.concurrency_key}."
     if task.cancel_requested_at:
         return TaskStatus(
-            DisplayState.RUNNING, Location.ORBIT, _time(task.updated_at), f"{where} It was asked to stop."
+            DisplayState.RUNNING, Location.ORBIT, _parse_time(task.updated_at), f"{where} It was asked to stop."
         )
     return TaskStatus(
         DisplayState.RUNNING,
         Location.ORBIT,
-        _time(task.updated_at),
+        _parse_time(task.updated_at),
         where,
         "",
         (Action.CANCEL,),
@@ -320,9 +320,9 @@ def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
 
 
 def _inbox_status(stored: EventSummary, now: datetime) -> TaskStatus:
-    known = {one.value.upper(): one for one in DisplayState}
-    state = known.get(status_of(stored.state, stored.error_code), DisplayState.CANCELLED)
-    at = _time(stored.occurred_at) if stored.occurred_at else now
+    states_by_name = {state.value.upper(): state for state in DisplayState}
+    state = states_by_name.get(status_of(stored.state, stored.error_code), DisplayState.CANCELLED)
+    at = _parse_time(stored.occurred_at) if stored.occurred_at else now
     return TaskStatus(state, Location.INBOX, at, "Only its result is still kept.", stored.error_code)
 
 
@@ -331,5 +331,5 @@ def strip_outcome_prefix(cause: str) -> str:
     return cause.removeprefix(f"{Outcome.HANDLER_FAILED}: ")
 
 
-def _time(text: str) -> datetime:
+def _parse_time(text: str) -> datetime:
     return parse_time(text, "time")

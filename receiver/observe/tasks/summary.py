@@ -104,23 +104,25 @@ class Verdict(NamedTuple):
 async def read_summary(reader: TaskReader) -> TasksOverview:
     """Read the summary. Raises what `TaskReader` raises."""
     figures = await get_task_figures(reader.client)
-    needy = [await read_page(reader, wanted, MAX_FAILED_READ) for wanted in _ATTENTION_FILTERS]
+    failure_pages = [await read_page(reader, task_filter, MAX_FAILED_READ) for task_filter in _ATTENTION_FILTERS]
     # These lie among any number of results that people have given up, so only the last ones are looked at.
-    needy.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
+    failure_pages.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ)
-    groups = [await _with_real_name(reader, one) for one in groups_from_causes(figures.causes)]
-    groups += [one for page in needy for one in groups_from_page(page)]
-    groups.sort(key=lambda one: (not one.is_urgent, one.cause != HELD, -one.count, one.name, one.cause))
+    groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
+    groups += [group for page in failure_pages for group in groups_from_page(page)]
+    groups.sort(key=lambda group: (not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause))
     queues = count_by_queue(reader.queues, figures, unfinished)
-    is_stopped = reader.queues.is_all_paused
+    is_all_paused = reader.queues.is_all_paused
     unserved = [
-        one.name
-        for one in queues
-        if one.waiting and reader.queues.is_unserved(one.name) and not (is_stopped or one.name in reader.queues.paused)
+        queue.name
+        for queue in queues
+        if queue.waiting
+        and reader.queues.is_unserved(queue.name)
+        and not (is_all_paused or queue.name in reader.queues.paused)
     ]
-    if not (is_stopped or unserved):
+    if not (is_all_paused or unserved):
         unserved = find_unserved_internal_queues(reader.queues, figures)
-    paused = ["every queue"] if is_stopped else sorted(reader.queues.paused)
+    paused = ["every queue"] if is_all_paused else sorted(reader.queues.paused)
     return TasksOverview(
         groups,
         queues,
@@ -134,7 +136,7 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
 
 async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
     beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
-    return [one.name for one in await beat.entries(await beat.lease()) if one.error]
+    return [entry.name for entry in await beat.entries(await beat.lease()) if entry.error]
 
 
 async def _read_failing_schedules(reader: TaskReader) -> list[str]:
@@ -143,7 +145,7 @@ async def _read_failing_schedules(reader: TaskReader) -> list[str]:
     try:
         while True:
             page = await reader.client.list_schedules(after=after, limit=FOUND_MAX)
-            names += [one.name for one in page.schedules if one.last_error]
+            names += [schedule.name for schedule in page.schedules if schedule.last_error]
             if not (after := page.next or None):
                 return names
     except HTTPError as error:
@@ -178,9 +180,9 @@ def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) 
 def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
     """A delayed task counts too, so that a key that was removed too early is missed before it is due. No I/O."""
     kinds = (
-        TaskKind(one.handler, one.handler_version, one.payload_version)
-        for one in figures.kinds
-        if one.due or one.delayed
+        TaskKind(counts.handler, counts.handler_version, counts.payload_version)
+        for counts in figures.kinds
+        if counts.due or counts.delayed
     )
     return sorted({key_id for kind in kinds if (key_id := queues.missing_key(kind))})
 
@@ -190,18 +192,18 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     return [
         CauseGroup(
             state=DisplayState.NEEDS_REVIEW if is_review else DisplayState.FAILED,
-            name="" if one.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else one.handler,
-            cause=one.cause,
-            count=one.open,
-            newest_at=parse_time(one.newest_at, "newest_at"),
+            name="" if counted.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else counted.handler,
+            cause=counted.cause,
+            count=counted.open,
+            newest_at=parse_time(counted.newest_at, "newest_at"),
             actions=(Action.RETRY, Action.RESOLVE) if is_review else (Action.RETRY,),
             place=Location.ORBIT,
             is_urgent=is_review,
-            is_capped=one.state in causes.incomplete,
+            is_capped=counted.state in causes.incomplete,
         )
-        for one in causes.causes
-        if one.open
-        for is_review in [one.state is TaskState.NEEDS_REVIEW]
+        for counted in causes.causes
+        if counted.open
+        for is_review in [counted.state is TaskState.NEEDS_REVIEW]
     ]
 
 
@@ -210,7 +212,7 @@ def groups_from_page(page: TaskPage) -> list[CauseGroup]:
     groups: dict[tuple[str, str, bool], CauseGroup] = {}
     for task in page.tasks:
         status = task.status
-        first = CauseGroup(
+        empty_group = CauseGroup(
             state=status.state,
             name=task.name,
             cause=status.cause,
@@ -221,8 +223,8 @@ def groups_from_page(page: TaskPage) -> list[CauseGroup]:
             is_urgent=status.is_urgent,
             is_capped=bool(page.next),
         )
-        before = groups.get(key := (task.name, status.cause, status.is_urgent), first)
-        groups[key] = replace(before, count=before.count + 1, newest_at=max(before.newest_at, status.at))
+        group = groups.get(key := (task.name, status.cause, status.is_urgent), empty_group)
+        groups[key] = replace(group, count=group.count + 1, newest_at=max(group.newest_at, status.at))
     return list(groups.values())
 
 
@@ -230,16 +232,16 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
     """Add up Orbit's counts, and the tasks that Orbit has not got yet or takes for ended. No I/O."""
     counts: Counter[tuple[str, DisplayState]] = Counter()
     capped: set[tuple[str, DisplayState]] = set()
-    since: dict[str, list[datetime]] = {}
-    for one in figures.kinds:
-        if one.handler in ANNOUNCEMENTS:
+    due_times: dict[str, list[datetime]] = {}
+    for kind in figures.kinds:
+        if kind.handler in ANNOUNCEMENTS:
             continue
-        name = queues.name_of(TaskKind(one.handler, one.handler_version, one.payload_version))
-        for state, count in zip(UNFINISHED_STATES, (one.due, one.delayed, one.running), strict=True):
+        name = queues.name_of(TaskKind(kind.handler, kind.handler_version, kind.payload_version))
+        for state, count in zip(UNFINISHED_STATES, (kind.due, kind.delayed, kind.running), strict=True):
             counts[name, state] += count
             capped |= {(name, state)} if count >= COUNTED else set()
-        if one.due_since:
-            since.setdefault(name, []).append(parse_time(one.due_since, "due_since"))
+        if kind.due_since:
+            due_times.setdefault(name, []).append(parse_time(kind.due_since, "due_since"))
     has_more = False
     for page in pages:
         has_more |= bool(page.next)
@@ -247,16 +249,16 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
             counts[task.queue, task.status.state] += 1
             capped |= {(task.queue, task.status.state)} if page.next else set()
             if task.status.state is DisplayState.WAITING:
-                since.setdefault(task.queue, []).append(task.status.at)
+                due_times.setdefault(task.queue, []).append(task.status.at)
     return [
         QueueCounts(
             name=name,
             waiting=counts[name, DisplayState.WAITING],
             scheduled=counts[name, DisplayState.SCHEDULED],
             running=counts[name, DisplayState.RUNNING],
-            waiting_since=min(since.get(name, ()), default=None),
+            waiting_since=min(due_times.get(name, ()), default=None),
             # What was not read can be in any queue.
-            capped=frozenset(state for own, state in capped if own == name)
+            capped=frozenset(state for queue_name, state in capped if queue_name == name)
             | ({DisplayState.WAITING} if has_more else set()),
         )
         for name in sorted({*queues.names, *(name for name, _ in +counts)})
@@ -268,12 +270,14 @@ def decide_verdict(
 ) -> Verdict:
     """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
     groups = summary.groups if summary else []
-    urgent = [one for one in groups if one.is_urgent]
-    listed = {HELD if one.cause == HELD else one.place.value for one in urgent}
-    others = [one for one in problems if one.tasks not in listed]
+    urgent = [group for group in groups if group.is_urgent]
+    listed_sorts = {HELD if group.cause == HELD else group.place.value for group in urgent}
+    other_problems = [problem for problem in problems if problem.tasks not in listed_sorts]
     parts = []
-    if others:
-        parts.append("there is 1 problem" if len(others) == 1 else f"there are {len(others):,} problems")
+    if other_problems:
+        parts.append(
+            "there is 1 problem" if len(other_problems) == 1 else f"there are {len(other_problems):,} problems"
+        )
     if urgent:
         parts.append(f"{_count_with_verb(urgent, 'needs', 'need')} a person")
     if summary and summary.unserved:
@@ -287,7 +291,7 @@ def decide_verdict(
         parts.append("a schedule fails" if count == 1 else f"{count:,} schedules fail")
     if warnings:
         parts.append("there is 1 warning" if len(warnings) == 1 else f"there are {len(warnings):,} warnings")
-    if not parts and (failed := [one for one in groups if one.state is DisplayState.FAILED]):
+    if not parts and (failed := [group for group in groups if group.state is DisplayState.FAILED]):
         parts.append(f"the system works, but {_count_with_verb(failed, 'has', 'have')} failed")
     # A chord can fail without a failed task, as by a revocation or by `mark_as_failure`.
     if not parts and (callbacks := [group for group in groups if group.cause == HELD]):
@@ -296,10 +300,10 @@ def decide_verdict(
         )
     level = VerdictLevel.PROBLEM if problems else VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
     sentence = ", and ".join(parts) or "everything works"
-    return Verdict(level, sentence[0].upper() + sentence[1:], [*others, *warnings])
+    return Verdict(level, sentence[0].upper() + sentence[1:], [*other_problems, *warnings])
 
 
-def _count_with_verb(groups: Sequence[CauseGroup], one_does: str, several_do: str) -> str:
-    count = sum(one.count for one in groups)
-    least = "at least " if any(one.is_capped for one in groups) else ""
-    return f"{least}1 task {one_does}" if count == 1 else f"{least}{count:,} tasks {several_do}"
+def _count_with_verb(groups: Sequence[CauseGroup], singular_verb: str, plural_verb: str) -> str:
+    count = sum(group.count for group in groups)
+    qualifier = "at least " if any(group.is_capped for group in groups) else ""
+    return f"{qualifier}1 task {singular_verb}" if count == 1 else f"{qualifier}{count:,} tasks {plural_verb}"

@@ -42,9 +42,9 @@ class TimelineEntry(NamedTuple):
     """Something that has happened to a task. `who` is a worker or a person, if that is known."""
 
     at: datetime
-    what: str
+    description: str
     detail: str = ""
-    who: str = ""
+    actor: str = ""
 
 
 def orbit_timeline(
@@ -52,26 +52,26 @@ def orbit_timeline(
 ) -> list[TimelineEntry]:
     """Return what Orbit knows. `attempts` are those of the last run, and `audits` are by run."""
     # Where a person has ended a run, that decision stands for its end.
-    ended = [one for one in runs if one.state in OVER and not any(map(_ends_run, audits.get(one.task_id, ())))]
+    ended = [run for run in runs if run.state in OVER and not any(map(_ends_run, audits.get(run.task_id, ())))]
     return [
         *_attempt_entries(attempts, ends_run=bool(runs) and runs[-1] in ended),
-        *(_outcome_entry(one) for one in ended if not one.uncommitted),
-        *(_decision_entry(one) for entries in audits.values() for one in entries if _is_operator_decision(one)),
+        *(_outcome_entry(run) for run in ended if not run.uncommitted),
+        *(_decision_entry(entry) for entries in audits.values() for entry in entries if _is_operator_decision(entry)),
     ]
 
 
 def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[TimelineEntry]:
     """Return the tries to commit a result or an `exactly_once` body. Only the first and the last failure are kept."""
-    steps = []
+    entries = []
     if refusal is not None:
-        steps.append(TimelineEntry(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
+        entries.append(TimelineEntry(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
         if refusal.times_seen > 1:
-            steps.append(
+            entries.append(
                 TimelineEntry(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause)
             )
     if stored_at is not None:
-        steps.append(TimelineEntry(stored_at, "Committed"))
-    return [one._replace(at=one.at.replace(tzinfo=UTC)) for one in steps]
+        entries.append(TimelineEntry(stored_at, "Committed"))
+    return [entry._replace(at=entry.at.replace(tzinfo=UTC)) for entry in entries]
 
 
 def _is_operator_decision(entry: AuditEntry) -> bool:
@@ -88,36 +88,46 @@ def _ends_run(entry: AuditEntry) -> bool:
 def _outcome_entry(run: TaskSummary) -> TimelineEntry:
     status = status_of(run.state, run.error_code or run.cause, run.uncommitted)
     if run.cause == "CELERY_REQUEUED":  # after the task's own Reject, the cause is that exception
-        return TimelineEntry(_time(run.updated_at), _PAUSED_FOR_SHUTDOWN, "", run.worker or "")
-    is_telling = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
+        return TimelineEntry(_parse_time(run.updated_at), _PAUSED_FOR_SHUTDOWN, "", run.worker or "")
+    shows_cause = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
     return TimelineEntry(
-        _time(run.updated_at), _OUTCOME_TEXTS.get(status, status), (is_telling and run.cause) or "", run.worker or ""
+        _parse_time(run.updated_at),
+        _OUTCOME_TEXTS.get(status, status),
+        (shows_cause and run.cause) or "",
+        run.worker or "",
     )
 
 
 def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[TimelineEntry]:
-    for one in attempts:
-        if one.started_at:
-            yield TimelineEntry(_time(one.started_at), "Taken by a worker", "", one.worker or "")
-        if one.ended_at and not (ends_run and one is attempts[-1]):
-            what = _INTERRUPTION_TEXTS.get(one.error_code or "") or _INTERRUPTION_TEXTS.get(one.outcome or "")
-            if (one.outcome, one.error_code) == ("FAILED", "WORKER_STOPPED"):  # an interrupted one is UNKNOWN
-                what = _PAUSED_FOR_SHUTDOWN
+    for attempt in attempts:
+        if attempt.started_at:
+            yield TimelineEntry(_parse_time(attempt.started_at), "Taken by a worker", "", attempt.worker or "")
+        if attempt.ended_at and not (ends_run and attempt is attempts[-1]):
+            description = _INTERRUPTION_TEXTS.get(attempt.error_code or "") or _INTERRUPTION_TEXTS.get(
+                attempt.outcome or ""
+            )
+            if (attempt.outcome, attempt.error_code) == ("FAILED", "WORKER_STOPPED"):  # an interrupted one is UNKNOWN
+                description = _PAUSED_FOR_SHUTDOWN
             yield TimelineEntry(
-                _time(one.ended_at), what or "Failed", "" if what else one.error_code or "", one.worker or ""
+                _parse_time(attempt.ended_at),
+                description or "Failed",
+                "" if description else attempt.error_code or "",
+                attempt.worker or "",
             )
 
 
 def _decision_entry(entry: AuditEntry) -> TimelineEntry:
     details = json.loads(bytes(entry.details))
     evidence = json.loads(bytes(entry.evidence), parse_int=str) if entry.evidence else ""
-    what = _DECISION_TEXTS[entry.action]
+    description = _DECISION_TEXTS[entry.action]
     if outcome := details.get("outcome"):
-        what = f"{what} as {outcome.lower()}"
+        description = f"{description} as {outcome.lower()}"
     elif _ends_run(entry):
-        what = "Cancelled"
-    return TimelineEntry(_time(entry.at), what, str(evidence), details.get("by") or "a command or a program")
+        description = "Cancelled"
+    return TimelineEntry(
+        _parse_time(entry.at), description, str(evidence), details.get("by") or "a command or a program"
+    )
 
 
-def _time(text: str) -> datetime:
+def _parse_time(text: str) -> datetime:
     return parse_time(text, "time")
