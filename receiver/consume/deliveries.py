@@ -1,4 +1,10 @@
-"""Put the events of deliveries into the queue, report each decision, and pass it on to Orbit."""
+"""Handle the deliveries that the SDK's `EventConsumer` receives from Orbit.
+
+A delivery carries one event, usually a task's result. `DeliveryHandler` puts the events into the `InboxQueue`, which
+stores them in MySQL and yields a decision for each: `Acknowledge` (it is committed), `Release` (Orbit should deliver it
+again later) or `Pause` (the database is unavailable). This module counts, logs and traces each decision, and passes it
+on to Orbit.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +56,10 @@ _log: Final = get_logger(__name__)
 
 
 class DeliveryHandler:
-    """The consumer's handler for sets of deliveries. Any number of calls can run at once.
+    """The consumer's callback for a batch of deliveries. Any number of calls can run at once.
 
-    `keep` is called for each event that was not stored, so that it gets into the quarantine if it belongs there.
+    `keep` is called for each event that was not stored, and writes it to the quarantine (the dead-letter table) if it
+    belongs there.
     """
 
     def __init__(
@@ -74,7 +81,9 @@ class DeliveryHandler:
         self._last_logged_outage = 0
 
     async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
-        """Store the events, and end each delivery as soon as its event is decided.
+        """Store the events, and call `end` for each delivery as soon as its event is decided.
+
+        `end` acknowledges deliveries if it is given None, and otherwise releases them as the given exception says.
 
         Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
         """
@@ -109,7 +118,7 @@ class DeliveryHandler:
                         end(decided, None)
                         continue
                     if (own_decision := _own_retry_decision(decision)) is not None:
-                        (delivery,) = decided  # a call is for one event, and no two decisions share its exception
+                        (delivery,) = decided  # such an exception comes from one call, for one event
                         release = await self._own_retries.prepare_release(delivery, own_decision)
                         if release.cause == DISCARDED:
                             given_up.append(delivery.delivery_id)
@@ -119,7 +128,8 @@ class DeliveryHandler:
                         decided, entries, decision, none_applied=self._tally.last_applied_at == last_applied_at
                     )
                     if isinstance(decision.error, Discarded):
-                        # A worker can die after a body has given up, and before it has told Orbit. No person would.
+                        # A worker can die after an `exactly_once` task has given up, and before it has told Orbit.
+                        # No operator would finish that discard, so it is done here.
                         given_up += [
                             decided_entry.delivery_id
                             for decided_entry in decided
@@ -161,6 +171,9 @@ class DeliveryHandler:
                 self._tally.record_handler_failure(decision.error.cause, new=entry.epoch == 1 and none_applied)
 
     def _report_not_stored(self, delivery_id: str, budget: int, entry: Entry, decision: Release | Pause) -> None:
+        """Log and count an event that was not stored, and offer it to the quarantine. `budget` is its limit of
+        attempts.
+        """
         error, paused = decision.error, isinstance(decision, Pause)
         if isinstance(error, Discarded):
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
@@ -183,7 +196,7 @@ class DeliveryHandler:
         if isinstance(error, DatabaseError):
             fields["paused"] = paused
         is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
-        # It is no error while a deploy runs. If it stays, the quarantine has it, and `status` and the alerts say so.
+        # An unknown type is normal during a deploy. If it lasts, `status` and the alerts report it from the quarantine.
         is_unknown_type = isinstance(error, HandlerFailed) and error.unknown_type
         _count_and_log(
             self._tally,
@@ -210,6 +223,7 @@ class DeliveryHandler:
         self._tally.last_attempts += attempt >= budget
 
     def _start_spans(self, deliveries: Sequence[Delivery]) -> list[tuple[tracing.Span, tracing.Span]]:
+        """Start a delivery span and a storage span for each delivery. Return an empty list if tracing is off."""
         spans = []
         for delivery in deliveries:
             if not isinstance(
@@ -224,7 +238,7 @@ class DeliveryHandler:
 
 
 def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], started_at: float) -> None:
-    """Count and log events that are committed. `begun` is a time of `time.monotonic()`."""
+    """Count and log events that are committed. `started_at` is when their handling began, by `time.monotonic()`."""
     for entry in entries:
         tally.record_stored(entry.event, decision.applied, started_at)
         # A worker that has died could log nothing itself.
@@ -235,7 +249,7 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
 
 
 def _own_retry_decision(decision: Release | Pause) -> Retrying | GivingUp | None:
-    """Return the exception of a function that has decided by its own rules what follows."""
+    """Return the exception by which a function with its own retry rules has asked to retry or to give up, if any."""
     error = decision.error.error if isinstance(decision.error, HandlerFailed) else None
     return error if isinstance(error, Retrying | GivingUp) else None
 
@@ -275,12 +289,13 @@ def _error_log_fields(error: Exception) -> dict[str, Any]:
 
 
 def _is_slow_body(entry: Entry, error: Exception) -> bool:
+    """Whether the event's transaction has timed out while it ran the body of an `exactly_once` task."""
     has_timed_out = isinstance(error, HandlerFailed) and error.exception == TimeoutError.__name__
     return has_timed_out and awaits_body(entry.event.task_id, entry.event.result)
 
 
 def _event_log_fields(entry: Entry) -> dict[str, str]:
-    """Return the key, the handler name and the label `id`, as log fields by which people recognise the event's task."""
+    """Return the key, the handler name and the label `id`, by which an operator recognises the event's task."""
     names = {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
     return names | id_label(entry.event.labels)
 
@@ -297,7 +312,7 @@ def _task_log_fields(entry: Entry) -> dict[str, str]:
 def _count_and_log(
     tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **fields: Any
 ) -> None:
-    """Log one line for each event, and count it. Without a `level`, the outcome decides about it."""
+    """Count the events, and log one line for each. Without a `level`, the outcome decides it."""
     tally.count(outcome, len(entries))
     outcome_name = str(outcome)
     if level is None:

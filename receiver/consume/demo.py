@@ -1,4 +1,7 @@
-"""`receiver demo`: cancel a task, and follow its event from the platform into the receiver's tables, with checks.
+"""`receiver demo`: an end-to-end check that an event from Orbit is stored in the receiver's tables exactly once.
+
+It submits a task and cancels it, receives the resulting event, and stores that twice, to show that the second time is
+recognised as a duplicate.
 
 It creates a new task and subscription each time. It needs a queue that nobody else uses, because it fails if it gets an
 event from another program. After a failure, the task, subscription, delivery and rows stay for inspection. After a
@@ -68,7 +71,7 @@ class Demo:
         s. Everything stays for inspection.
         """
         await check_at_start(self._lane)
-        # The demo's subscription is new and has no binding, so only the database can tell that there is a handler.
+        # The new subscription is not bound to a receiver, so only the database can tell that there is a handler.
         if (await read_database_identity(self._lane, self._settings)).handler:
             raise DemoFailed(
                 f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"
@@ -168,6 +171,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
+        """Check the task's view, the row with its latest state. Return that state, and how many events have changed it."""
         view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_TIMEOUT_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")

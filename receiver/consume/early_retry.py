@@ -1,16 +1,19 @@
-"""Notice that the cause of failed events is repaired, so that they need not wait for hours until their next attempt.
+"""Retry failed events as soon as their cause may be fixed, so that they need not wait out hours of exponential backoff.
 
-A restart may bring new code, so it makes all of them due. After that, the receiver now and then reads one event of each
-cause from Orbit and tries it without a delivery. If that is stored, the others of its cause become due. Neither way
-uses an attempt.
+`receiver.consume.run` runs an `EarlyRetry` beside the consumer. It has four mechanisms:
 
-During a deploy, a process of the older release refuses results of a new type, and Orbit may send them to it again and
-again. So a process that knows the type does not wait for a delivery: it finds them in the quarantine and stores them.
-Whoever gets the delivery later acknowledges a duplicate.
+1. A restart may bring new code, so at the start, all failed deliveries are made due. This uses no attempt.
 
-An operator can also request a retry; see `receiver.repair.results`. A worker takes such a request for a time, so that
-no other runs the same failing function. If it dies, another takes the request later. That an event is stored only once
-does not depend on this, but on the inbox.
+2. Probing. Periodically, one failed event of each cause is read from Orbit and tried without a delivery, which uses no
+   attempt either. If it is stored, the other deliveries with that cause are made due.
+
+3. Taking over. During a deploy, a process of the older release refuses results of a new task type, and Orbit may send
+   them to it again and again. So a process that knows the type does not wait for a delivery: it finds them in the
+   quarantine (the dead-letter table) and stores them. Whoever gets the delivery later acknowledges a duplicate.
+
+4. Requests. An operator can request a retry; see `receiver.repair.results`. A worker takes a lease on the request, so
+   that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
+   only once does not depend on this lease, but on the inbox table.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
 MAX_CAUSES_PER_ROUND: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
 TAKE_OVER_BATCH_SIZE: Final = 64
-"""So many events are taken over together, which limits their memory."""
+"""This many events are taken over together, which limits the memory that they need."""
 REQUEST_POLL_INTERVAL_S: Final = 3.0
 REQUEST_LEASE_S: Final = int(2 * RETRY_TIMEOUT_S)
 
@@ -69,7 +72,7 @@ _log: Final = get_logger(__name__)
 class EarlyRetry:
     """Retries one receiver's failed events before their next attempt is due.
 
-    The tries use the receiver's own queue, so its limit on concurrency holds. An older node refuses to list failed
+    The tries use the receiver's own queue, so its limit on concurrency holds. An older Orbit refuses to list failed
     deliveries or to make them due. No harm is done, because it does not delay them either.
     """
 
@@ -93,9 +96,9 @@ class EarlyRetry:
         """The requests whose function this process lacks, so that it reads their events only once."""
 
     async def start(self) -> None:
-        """Make all failed events due, because a restart may bring repaired code. Safe to cancel.
+        """Make all failed events due, because a restart may bring a fix. Safe to cancel.
 
-        An error of Orbit is ignored, because `run` notices a repair too.
+        An error of Orbit is ignored, because `run` notices a fix too.
         """
         with suppress(OrbitError):
             failures = await self._client.list_failures(self._subscription_id)
@@ -103,12 +106,12 @@ class EarlyRetry:
             if RETRYING not in causes:
                 await self._make_due(None)
                 return
-            for cause in causes:  # a task's own countdown has nothing to do with a repair
+            for cause in causes:  # a task's own countdown has nothing to do with a fix
                 if cause != RETRYING:
                     await self._make_due(cause)
 
     async def run(self, *, embedded: bool) -> Never:
-        """Retry until cancelled. Safe to cancel."""
+        """Probe causes and take over events until cancelled. Safe to cancel."""
         async with asyncio.TaskGroup() as group:
             if self._queue.has_handler:
                 every_s = EMBEDDED_TAKE_OVER_INTERVAL_S if embedded else TAKE_OVER_INTERVAL_S
@@ -121,16 +124,16 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
             if not self._queue.health.outage:
-                # The request stays, and other lines report an outage, a restore or a missing table.
+                # The request stays, and other log lines report an outage, a restore or a missing table.
                 with suppress(DatabaseError, OrbitError):
                     await self._process_requests(draining)
 
     async def _keep_taking_over(self, every_s: float) -> Never:
-        """Try each event once that a receiver has refused for its type, if this one knows the type."""
+        """Poll the quarantine for events whose task type another receiver did not know, and try each one once."""
         seen: set[str] = set()
         while True:
             await asyncio.sleep(every_s)
-            with suppress(OrbitError, DatabaseError):  # the other loop reports what does not pass
+            with suppress(OrbitError, DatabaseError):  # the probing loop reports permanent errors
                 open_ids = (
                     set()
                     if self._queue.health.outage
@@ -139,7 +142,10 @@ class EarlyRetry:
                 seen = open_ids - await self._take_over(open_ids - seen)
 
     async def _take_over(self, delivery_ids: set[str]) -> set[str]:
-        """Look at these entries of the quarantine. Return those that could not be decided now."""
+        """Store those of these quarantined events that were refused for a type that this process knows.
+
+        Return the ids of the deliveries that could not be decided now, and should be tried again.
+        """
         if not delivery_ids:
             return set()
         delivery_by_event = {
@@ -168,7 +174,7 @@ class EarlyRetry:
         return undecided
 
     async def _keep_probing_causes(self) -> Never:
-        """Try one failed event of each cause every PROBE_INTERVAL_S seconds, and copy Orbit's discards into the quarantine."""
+        """Periodically try one failed event of each cause, and copy Orbit's discards into the quarantine."""
         has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
@@ -181,7 +187,7 @@ class EarlyRetry:
                         *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
                     )
             except (OrbitError, DatabaseError) as error:
-                if isinstance(error, OrbitError) and not error.temporary:  # other lines report an outage
+                if isinstance(error, OrbitError) and not error.temporary:  # other log lines report an outage
                     _log.warning("failed events not tried early", reason=str(error))
 
     async def _probe_causes(self) -> bool:
@@ -230,6 +236,7 @@ class EarlyRetry:
             _log.info("failed events are due", count=count, cause=cause)
 
     async def _process_requests(self, draining: asyncio.Event) -> None:
+        """Run each requested retry for which this process has the function, and can get the lease."""
         for_others = set()
         async for delivery_id in self._quarantine.requested_retries():
             if draining.is_set():
@@ -247,6 +254,7 @@ class EarlyRetry:
         self._requests_for_others = for_others
 
     def _has_function(self, entry: QuarantineEntry, event: Event | str) -> bool:
+        """Whether this process has the code for the event. `event` is its text if it is not valid."""
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
         return isinstance(event, str) or self._queue.knows_task_type(event)
@@ -278,7 +286,9 @@ class EarlyRetry:
     async def _record_refusal(
         self, entry: QuarantineEntry, event: Event | str, outcome: Outcome, error: Exception
     ) -> None:
-        """Record the new cause, which ends the request. A discarded event stays so, and is not announced again."""
+        """Record the new cause, which ends the request. A discarded event stays discarded, and Celery is not told
+        again.
+        """
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
         if entry.has_given_up:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")

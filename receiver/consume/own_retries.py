@@ -1,4 +1,10 @@
-"""Do what a function with its own rules for retries has asked for; see `receiver.inbox.attempts`."""
+"""Carry out the retry decisions of functions that have their own retry rules, such as `exactly_once` Celery tasks.
+
+Such a function runs while its event is being stored. When it fails, it raises `Retrying` or `GivingUp` (see
+`receiver.inbox.attempts`), and `DeliveryHandler` passes that to `OwnRetries`. For a retry, the delivery is released
+with the function's own delay. If it gives up, the failure is recorded in the quarantine (the dead-letter table), and
+the delivery is discarded in Orbit.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +30,17 @@ if TYPE_CHECKING:
 
 _EXTRA_ATTEMPTS: Final = 10
 _DELAY_UNTIL_DISCARD_S: Final = 60
-"""Orbit only discards a delivery while it waits after a release."""
+"""The delay of a delivery that will be discarded. Orbit can only discard one while it waits after a release."""
 _DISCARD_BACKOFF_S: Final = (0.05, 0.25, 1, 2)
 
 _log: Final = get_logger(__name__)
 
 
 class OwnRetries:
-    """All methods are safe to cancel and raise nothing: what they leave undone, the next delivery or `status` shows."""
+    """Releases and discards the deliveries of such functions.
+
+    The methods are safe to cancel and raise nothing. What they leave undone shows in the next delivery or in `status`.
+    """
 
     def __init__(self, client: OrbitClient, quarantine: Quarantine) -> None:
         self._client = client
@@ -62,7 +71,7 @@ class OwnRetries:
         return NeverAtOnce(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
 
     async def _grant_attempts_if_needed(self, delivery: Delivery) -> None:
-        """The task may have more tries than the subscription has attempts."""
+        """Give a delivery more attempts at its last one, because a task may allow more tries than the subscription."""
         if delivery.attempt < delivery.attempt_budget:
             return
         try:
@@ -79,7 +88,10 @@ class OwnRetries:
                 _log.warning("delivery not discarded in Orbit", delivery_id=delivery_id, reason=str(error))
 
     async def _discard_when_released(self, delivery_id: str) -> None:
-        """The release goes over the consumer's socket, and nothing says when Orbit has committed it."""
+        """Discard a delivery, and try again with backoff while Orbit has not committed its release yet.
+
+        The release goes over the consumer's socket, and nothing confirms it.
+        """
         for pause_s in _DISCARD_BACKOFF_S:
             await asyncio.sleep(pause_s)
             try:

@@ -1,4 +1,22 @@
-"""`receiver consume`: receive the deliveries of one subscription, store each event, and acknowledge it after COMMIT."""
+"""The receiver's main loop: receive the deliveries of one subscription, store each event, and acknowledge it after
+COMMIT.
+
+`receiver consume`, `receiver work` and `receiver.service` all call `consume`. It connects these parts, checks the
+database and the subscription, and runs until shutdown:
+
+EventConsumer, DeliveryHandler   receive deliveries from Orbit, and acknowledge or release them
+InboxQueue, Store                store the events in batches, and call the user's handler in the same transaction
+Quarantine, QuarantineWriter     the dead-letter table for events that were refused
+EarlyRetry                       retries failed events once their cause may be fixed
+Relay                            submits the tasks in the outbox table to Orbit
+Fence                            notices that a backup is being loaded, and stops the storing
+Admission                        checks that this receiver may store events in this database
+Probe                            tests the database at the start and during an outage
+LossWatch, Recovery              find the acknowledged events that a restore has lost, and replay them
+Monitor, Tally                   metrics and health checks
+
+A `Lane` is one database connection, and a `LanePool` is a pool of them.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +91,7 @@ if TYPE_CHECKING:
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
 MAX_IN_FLIGHT: Final = 768
-"""The most deliveries that a receiver holds: three sets, one arriving, one in a transaction, one being acknowledged."""
+"""The most deliveries that a receiver holds: a batch that arrives, one in a transaction, and one being acknowledged."""
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
 """The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
 subscription's window is left to other receivers."""
@@ -106,13 +124,13 @@ async def consume(
 ) -> None:
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
-    With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
-    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `resolve_subscription`.
-    With `applies_retention`, apply their retention, and remove Celery's expired results.
+    With `http`, serve metrics and health checks at that address. With `page`, serve the web pages. The context
+    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` must have passed through
+    `resolve_subscription`. With `applies_retention`, delete old rows as the settings say, and Celery's expired results.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
-    DatabaseError before it takes any deliveries, and OrbitError if the platform permanently refuses this consumer.
-    During outages of the platform or the database, it waits.
+    DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
+    outages of Orbit or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
     fence = Fence(settings, halt_after_restore if settings.embedded else None)
@@ -289,7 +307,7 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
 
 
 def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPressure | None:
-    """Let an App's worker in this process wait for the `exactly_once` bodies that run here."""
+    """Make an App's worker in this process slow down while too many `exactly_once` tasks wait for a transaction here."""
     if not isinstance(handler, App) or not handler.has_bodies:
         return None
     gate = gate_of(handler)
@@ -300,7 +318,10 @@ def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPre
 def _blocked_rows_check(
     client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, admission: Admission
 ) -> Callable[[], Awaitable[int]] | None:
-    """Return the check of blocked rows. Only an App's views show that the rows of its result functions are stored."""
+    """Return the function by which the relay checks whether tasks that wait for others can start, or None.
+
+    It needs an App as the handler: only then does a task's stored state prove that its result function has committed.
+    """
     if not isinstance(settings.handler, App):
         return None
     return JoinChecker(
@@ -312,7 +333,10 @@ def _blocked_rows_check(
 
 
 async def _nothing_removed() -> None:
-    """An embedded Orbit is restored together with the outbox, so no row comes back whose key it has forgotten."""
+    """Replaces the relay's query for the time up to which Orbit has removed old tasks, if Orbit is embedded.
+
+    An embedded Orbit is restored together with the outbox, so no row comes back whose key it has forgotten.
+    """
 
 
 def _name_in_log(handler: OnResult | None) -> str:
@@ -325,6 +349,7 @@ def _name_in_log(handler: OnResult | None) -> str:
 async def _run_startup_checks(
     client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, retention: Retention | None
 ) -> None:
+    """Check the subscription and the database, and bind them to each other, before any delivery is taken."""
     subscription = await retry_while_unavailable(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
@@ -344,6 +369,8 @@ async def _run_startup_checks(
 async def _pause_in_outages(
     health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
 ) -> Never:
+    """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
+
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
         # The fence must learn of a missing database, and of a replay. The probe then reports what is wrong.
         with suppress(DatabaseError):
@@ -360,8 +387,8 @@ async def _pause_in_outages(
 async def _run(
     consumer: EventConsumer, relay: Relay, background_loops: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
 ) -> None:
-    """Run the consumer, and the tasks that watch and stop it. All of them end before this returns."""
-    # A watch only ends with an exception. The consumer must then end too, because nothing might resume it.
+    """Run the consumer, the background loops, and the tasks that stop it. All of them end before this returns."""
+    # A background loop only ends with an exception. The consumer must then end too, because nothing might resume it.
     background_tasks = [asyncio.create_task(loop, name="receiver-watch") for loop in background_loops]
     running = asyncio.create_task(consumer.run(), name="receiver-consumer")
     stopping = [

@@ -1,12 +1,14 @@
-"""The dashboard: the user's tasks, with buttons. Django's admin, `asgi_app` and `--page` show the same pages.
+"""The dashboard: web pages that list the user's tasks, with buttons to retry, resolve and cancel them.
 
-visit       what a web server must tell the pages, and what they need to read
-fields      reads a list's conditions from a request, and writes them into links
-pages       what each page shows
-decisions   what a button asks, and how far it has come
-changes     carries out an action on some tasks
-frame       the static files, and the HTML around a page
-site        finds the page for a request, and turns an outage into a message
+Django's admin, `asgi_app` and `receiver work --page` show the same pages.
+
+request     what a web server passes to the pages: the request, and the connections
+site        routes a request to its view, renders it, and turns an outage into a message
+pages       the views that only read
+decisions   the views behind the buttons: a confirmation, then the change and its progress
+changes     applies an action to some tasks
+fields      parses a list's filter from a request, and writes it into links
+frame       the static files, and the HTML layout around a page
 worker      serves the pages at the address of `receiver work --page`
 
 Only an application's web process imports these:

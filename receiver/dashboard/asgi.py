@@ -89,7 +89,10 @@ class _Dashboard:
         await response(scope, receive, send)
 
     async def _call_authorize(self, request: Request) -> object:
-        """The function's exceptions reach the application, whose handlers turn an HTTPException into its response."""
+        """Return what the application's `authorize` returns, or None if there is no such function.
+
+        Its exceptions reach the application, whose handlers turn an HTTPException into a response.
+        """
         if self._authorize is None:
             return None
         if inspect.iscoroutinefunction(self._authorize):
@@ -139,7 +142,10 @@ class _Dashboard:
         return _to_response(page if isinstance(page, Page) else frame.render_in_frame(page))
 
     def _read_environment(self) -> dict[str, str]:
-        """These are read for each request, because a factory can configure its Celery app after mounting this one."""
+        """Return the variables with the receiver's settings.
+
+        They are read for each request, because a factory can configure its Celery app after mounting this one.
+        """
         celery = getattr(self._app, "celery", self._app)  # an App has a Celery app or None
         if celery is None:
             return dict(os.environ)
@@ -150,12 +156,12 @@ class _Dashboard:
 
 @cache
 def _thread_pool(_pid: int) -> ThreadPoolExecutor:
-    """Each process needs its own, because threads do not survive a fork."""
+    """Return this process's pool. It is cached by process id, because threads do not survive a fork."""
     return ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, thread_name_prefix="dashboard")
 
 
 async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
-    """Return the fields of one of our own forms, or the refusal. Safe to cancel."""
+    """Return the fields of one of our own forms, or an error response. Safe to cancel."""
     body = bytearray()
     try:
         async with asyncio.timeout(FORM_S):

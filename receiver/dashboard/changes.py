@@ -1,7 +1,10 @@
-"""Carry out a person's decision about some tasks, in the place where each of them is.
+"""Apply an operator's action (retry, resolve, start or cancel) to tasks, once `decisions` has had it confirmed.
 
-Everything here is safe to repeat and to cancel. A run is retried and resolved with a key that depends on its id alone,
-so a double click, or two people at once, act once between them.
+How a task is changed depends on where its state was decided: a run in Orbit, a result that could not be stored, or a
+row in the outbox table that Orbit does not have yet. See `receiver.observe.tasks.state.Location`.
+
+Everything here is safe to repeat and to cancel. A run is retried and resolved with an idempotency key that depends on
+its id alone, so a double click, or two operators at once, only act once.
 """
 
 from __future__ import annotations
@@ -47,9 +50,9 @@ class Decision:
 
 
 async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
-    """Change the tasks that still allow the action, and add each to `changed`.
+    """Change the tasks that still allow the action, and append each to `changed`.
 
-    Raises OrbitError and DatabaseError. `changed` then has those of which it is known.
+    Raises OrbitError and DatabaseError. `changed` then has the tasks that are known to have changed before the error.
     """
     allowed = [task for task in tasks if decision.action in task.status.actions]
     in_orbit, with_result, in_outbox = (
@@ -62,6 +65,7 @@ async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence
 
 
 async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
+    """Change tasks in Orbit, a few at a time. Skip those whose state has changed meanwhile."""
     remaining = iter(tasks)
 
     async def change_remaining() -> None:
@@ -82,6 +86,7 @@ async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[T
 
 
 async def _change_run(reader: TaskReader, decision: Decision, task: Task) -> bool:
+    """Change one task in Orbit. Return False if it had been retried already."""
     assert task.facts.run is not None
     task_id = task.facts.run.task.task_id
     if decision.action is Action.RETRY:
@@ -90,7 +95,7 @@ async def _change_run(reader: TaskReader, decision: Decision, task: Task) -> boo
     if decision.action is Action.RESOLVE:
         await reader.client.resolve_task(f"resolution-of-{task_id}", task_id, _resolve_request(decision))
     else:
-        # Who cancels a waiting task does not mean to interrupt it, if it has started a moment ago.
+        # An operator who cancels a waiting task does not mean to interrupt it, if it has started a moment ago.
         await reader.client.cancel_task(task_id, only_unstarted=task.status.state is not DisplayState.RUNNING)
     return True
 
@@ -105,6 +110,7 @@ def _resolve_request(decision: Decision) -> ResolveTask:
 
 
 async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+    """Retry or discard results that could not be stored. Return the tasks that were changed."""
     by_delivery = {_delivery_id(task): task for task in tasks}
     if not by_delivery:
         return []
@@ -122,6 +128,10 @@ def _delivery_id(task: Task) -> str:
 
 
 async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
+    """Change tasks in the outbox, and return those that were changed.
+
+    A waiting row can only be cancelled. A refused one could not be submitted, and a blocked one waits for other tasks.
+    """
     queue_id = reader.settings.credentials.queue_id
     entries = {task.ref: task.facts.unsent.entry for task in tasks if task.facts.unsent}
     waiting, refused, blocked = (
@@ -138,7 +148,10 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
 
 
 async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
-    """A relay may be sending the row at this moment, so only a revocation is certain. It also tells Celery."""
+    """Cancel tasks that wait in the outbox, by writing a revocation for each.
+
+    A worker may be submitting the row at this moment, so only a revocation is certain to stop it. It also tells Celery.
+    """
     queue_id = reader.settings.credentials.queue_id
     targets = sorted(
         revocations.make_target("id", task.labels.get(ID_LABEL, ""))

@@ -1,4 +1,9 @@
-"""The connections of one request in an application's web process, from the same settings as the commands have."""
+"""Open the connections to the database and Orbit for one dashboard request in an application's web process.
+
+`receiver.dashboard.hosted` calls `connect` for each request. The settings are the same environment variables that the
+commands read. A separate Orbit is reached over HTTP. An embedded one, whose tables are in the application's database,
+is called inside this process.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,9 @@ _POOL_NAME: Final = "dashboard"
 
 @asynccontextmanager
 async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) -> AsyncIterator[Connections]:
-    """Act on behalf of the user. Raises Unavailable, OrbitError and DatabaseError. Safe to cancel."""
+    """Yield connections that act on behalf of the user. Raises Unavailable, OrbitError and DatabaseError. Safe to
+    cancel.
+    """
     async with AsyncExitStack() as stack:
         try:
             connections = await _open(stack, dict(read_variables()), user)
@@ -56,9 +63,10 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
 
 
 async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
+    """Whether the settings mean an embedded Orbit. Raises Unavailable if there is no Orbit of either kind."""
     if not may_be_embedded(variables, asked_for=has_embedded_app()):
         return False
-    if not has_embedded_app():  # `receiver init --embedded` works without the app
+    if not has_embedded_app():  # `receiver init --embedded` works without the Django app
         async with LanePool(dsn, 1, name=_POOL_NAME) as lanes:
             if not await _has_embedded_queue(lanes):
                 raise Unavailable(_no_orbit_message())
@@ -74,4 +82,5 @@ def _no_orbit_message() -> str:
 
 
 async def _has_embedded_queue(lanes: LanePool) -> bool:
+    """Whether the database records that an embedded Orbit was set up in it."""
     return await if_migrated(lanes.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S)) is not None

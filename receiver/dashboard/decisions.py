@@ -1,8 +1,10 @@
-"""What a button leads to: first a question, and then the change.
+"""The views behind the dashboard's buttons: change tasks, pause or resume a queue, and run a schedule now.
 
-A change of many tasks takes one request after another, each of about two seconds. The form carries how far it has come,
-so any web process can go on with it, and nothing is left behind if the person leaves. It only concerns tasks that had
-their state when the question was asked. So a retry that fails meanwhile is not retried again.
+Each view first shows a confirmation page, and only acts when that page's form is posted back with `confirmed`.
+
+A bulk change takes a series of requests, each of about two seconds. The form's hidden fields carry the progress, so any
+web process can continue it, and nothing is left behind if the operator leaves. It only affects tasks that already had
+their state when the confirmation page was shown. So a retry that fails meanwhile is not retried again.
 """
 
 from __future__ import annotations
@@ -50,13 +52,16 @@ REQUEST_BUDGET_S: Final = 2.0
 BATCH_SIZE: Final = 50
 MAX_TASKS_SHOWN: Final = 20
 COUNT_FIELDS: Final = ("changed", "stopping")
-"""A running task is only asked to stop, so it is counted apart."""
+"""The fields that count the affected tasks. A running task is only asked to stop, so it is counted apart."""
 
 _log: Final = get_logger(__name__)
 
 
 async def change_tasks(reader: TaskReader, request: PageRequest) -> Content | Page:
-    """Ask, or with `confirmed` act. The tasks are those that the fields name, or with `all` those of a list."""
+    """Show the confirmation page, or with `confirmed`, apply the action in the field `do`.
+
+    The tasks are those whose refs are names of fields (ticked checkboxes), or with `all`, those that match a filter.
+    """
     fields = request.fields
     if (action := parse_choice(fields, "do", Action)) is None:
         raise InvalidValue("do", "must name an action")
@@ -77,13 +82,17 @@ async def change_tasks(reader: TaskReader, request: PageRequest) -> Content | Pa
 
 
 def _matches_confirmation(task: Task, fields: Mapping[str, str]) -> bool:
-    """The question has marked the tasks that were running. What it has said of another is not true once that runs."""
+    """Whether what the confirmation page said about a task still holds.
+
+    It does not if the task has started to run since. The page's form marks the tasks that were already running.
+    """
     return task.status.state is not DisplayState.RUNNING or fields.get(task.ref) == DisplayState.RUNNING
 
 
 async def _confirmation_page(
     reader: TaskReader, action: Action, refs: Sequence[str], fields: Mapping[str, str], form_error: str = ""
 ) -> Content:
+    """Show which tasks the action would change, and what effects they may have had, with a form to confirm it."""
     conditions = pick_conditions(fields)
     if refs:
         selected, is_complete = await reader.tasks_by_refs(refs), True
@@ -148,6 +157,10 @@ def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
 
 
 async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decision: Decision) -> Content | Page:
+    """Change batches of tasks until the request's time is used up. Then show the progress, or redirect when done.
+
+    The fields `first` and `last` are the time range that the confirmation page has fixed.
+    """
     fields = request.fields
     if not fields.get("last"):
         raise InvalidValue("The form", "must be that of the question before")
@@ -183,7 +196,10 @@ async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decisi
 async def _apply_and_record(
     reader: TaskReader, request: PageRequest, decision: Decision, tasks: Sequence[Task]
 ) -> Counter[str]:
-    """Return the `COUNT_FIELDS`. The tasks are also recorded here, because Orbit's audit only has its own changes."""
+    """Apply the decision, and return the number of changed tasks for each of COUNT_FIELDS.
+
+    The changes are also logged here, because Orbit's audit log only has those that were made in Orbit.
+    """
     changed: list[Task] = []
     try:
         await apply_decision(reader, decision, tasks, changed)
@@ -197,7 +213,10 @@ async def _apply_and_record(
 
 
 def _back_link(fields: Mapping[str, str], refs: Sequence[str], **extra_fields: object) -> str:
-    """Return the page with the button. It is only named, so that no link can lead a person elsewhere."""
+    """Return the link to the page that had the button.
+
+    The field `back` is a page's name and not a URL, so that a crafted link cannot redirect an operator elsewhere.
+    """
     if fields.get("back") == "overview":
         return link("", extra_fields)
     if fields.get("back") == "task" and refs:
@@ -208,7 +227,7 @@ def _back_link(fields: Mapping[str, str], refs: Sequence[str], **extra_fields: o
 def _redirect_when_done(
     fields: Mapping[str, str], action: Action, counts: Counter[str], expected_count: int, refs: Sequence[str]
 ) -> Page:
-    """`asked` is the number that the question has named, or 0."""
+    """Go back, and report the counts. `expected_count` is the number on the confirmation page, or 0 if it had none."""
     return see_other(_back_link(fields, refs, done=action, **counts, skipped=max(0, expected_count - counts.total())))
 
 
@@ -227,7 +246,7 @@ async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Pa
 
 
 async def run_schedule(reader: TaskReader, request: PageRequest) -> Content | Page:
-    """Run the schedule `name` now. The question has a key, so each question leads to one task at most."""
+    """Run the schedule `name` now. Each confirmation page has an idempotency key, so it sends one task at most."""
     name = parse_text(request.fields, "name")
     if not (request.is_post and "confirmed" in request.fields):
         return Content("run.html", {"schedule": await reader.client.get_schedule(name), "key": new_id()})

@@ -1,4 +1,9 @@
-"""Reach an embedded Orbit without a port or a child process, so that the pages also work when no worker runs."""
+"""Run an embedded Orbit's API inside the web process, for the duration of one dashboard request.
+
+An embedded Orbit keeps its tables in the application's database, and its server (a "node") is normally a child process
+of a worker. The dashboard instead calls the server's code directly, without a port or a child process, so that the
+pages also work when no worker runs. `receiver.dashboard.connections` uses this.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class InProcessNode:
-    """A client needs the `transport`. It also needs a `url`, but nothing connects to that."""
+    """What an `OrbitClient` needs to call the node. It requires a `url`, but only the `transport` is used."""
 
     transport: Transport
     token: Secret
@@ -36,9 +41,10 @@ async def open_in_process_node(
     dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str
 ) -> AsyncIterator[InProcessNode]:
     """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel."""
+    # A process can use the server's code either for an embedded Orbit or for a separate one. The first use decides.
     if choice.settle("embedded") != "embedded":
         raise Unavailable("this process has imported the server of a separate Orbit, so it cannot use an embedded one")
-    from orbit.server.run.in_process import Unusable, running  # only now, because it compiles its statements
+    from orbit.server.run.in_process import Unusable, running  # its SQL depends on that choice
 
     advice.embedded = True
     try:

@@ -1,4 +1,7 @@
-"""The conditions of a list as the fields of a link or a form, and back. No I/O."""
+"""Parse the fields of a dashboard request (its query string and form), and build links with such fields. No I/O.
+
+Most fields are the *conditions* that filter a list of tasks. `from` has the cursors of the list's next page.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def pick_conditions(fields: Mapping[str, str]) -> dict[str, str]:
 
 
 def parse_filter(fields: Mapping[str, str], now: datetime) -> TaskFilter:
-    """Raises InvalidValue."""
+    """Return the filter that the fields describe. Raises InvalidValue."""
     since, until = fields.get("since"), fields.get("until")
     return TaskFilter(
         state=parse_choice(fields, "state", DisplayState),
@@ -56,7 +59,7 @@ def parse_choice(fields: Mapping[str, str], name: str, choices: type[E]) -> E | 
 
 
 def parse_text(fields: Mapping[str, str], name: str) -> str:
-    """Raises InvalidValue."""
+    """Return a field's text, or an empty string if it is missing. Raises InvalidValue."""
     text = fields.get(name, "")
     if len(text) > _MAX_TEXT_LENGTH or "\0" in text:
         raise InvalidValue(name, f"must be a text of at most {_MAX_TEXT_LENGTH} characters")
@@ -70,7 +73,7 @@ def parse_count(fields: Mapping[str, str], name: str) -> int:
 
 
 def parse_cursors(fields: Mapping[str, str]) -> Cursors | None:
-    """Return where a list goes on, or None for its beginning. Raises InvalidValue."""
+    """Return the cursors in the field `from`, or None for a list's first page. Raises InvalidValue."""
     try:
         return msgspec.json.decode(fields["from"], type=dict[str, str]) if fields.get("from") else None
     except msgspec.MsgspecError:
@@ -78,7 +81,7 @@ def parse_cursors(fields: Mapping[str, str]) -> Cursors | None:
 
 
 def format_cursors(cursors: Cursors) -> str:
-    """Return the value of `from`."""
+    """Return the value of the field `from` for these cursors."""
     return msgspec.json.encode(cursors).decode()
 
 

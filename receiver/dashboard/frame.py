@@ -1,4 +1,8 @@
-"""The files that pages load, and the frame for servers that have none. Django's admin has its own frame."""
+"""The dashboard's static files, and its *frame*: the HTML layout (`<html>`, `<head>`, `<body>`) around a page.
+
+A page is rendered as a `Fragment`, so that Django's admin can put it into the admin's own layout. The ASGI app and
+`receiver work --page` have no layout of their own, and use `render_in_frame`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Answer a visit in an application's web process.
+"""Answer a dashboard request from synchronous code in an application's web process.
 
-Each visit has its own event loop and its own connections, so nothing stays behind for a fork to share.
+The Django view and the threads of the ASGI app call `respond`. Each request has its own event loop and its own
+connections, so nothing stays behind that a forked process could share.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _log: Final = get_logger(__name__)
 def respond(
     request: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
 ) -> Fragment | Page | str:
-    """Return the page, or why there is none. This blocks. `waited_s` counts towards the visit's time limit.
+    """Return the page, or an error message. This blocks. `waited_s` counts towards the request's time limit.
 
     No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
     """

@@ -1,4 +1,8 @@
-"""What each page shows. Nothing here changes anything."""
+"""The dashboard's read-only views: the overview, the list of tasks, one task, the workers and the schedules.
+
+`receiver.dashboard.site` routes requests to them. Each returns a `Content`, which is a template's name with its values.
+The views that change something are in `receiver.dashboard.decisions`.
+"""
 
 from __future__ import annotations
 
@@ -45,14 +49,17 @@ _NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
 
 
 class Documents(NamedTuple):
-    """What a page only shows on request. Either is None if there is none, or if it could reveal hidden arguments."""
+    """A task's payload and return value, which its page only shows on request.
+
+    Either is None if there is none, or if it could reveal hidden arguments.
+    """
 
     payload: str | None
     value: str | None
 
 
 async def overview(connections: Connections, request: PageRequest) -> Content:
-    """Show the verdict, what needs a person, the queues and the charts.
+    """Show the one-sentence verdict, what needs an operator, the queues and the charts.
 
     The problems are also shown if the tasks cannot be read, because they usually say why.
     """
@@ -108,7 +115,7 @@ def _chart(title: str, periods: Sequence[PeriodFigures], unit: str, zone: tzinfo
 
 
 async def machinery(connections: Connections, _: PageRequest) -> Content:
-    """Show what `receiver status` prints."""
+    """Show the diagnostic page that is titled "The machinery". It has what `receiver status` prints."""
     surveyed, settings = await _run_brief_survey(connections), connections.settings
     names = {"receiver": settings.consumer_name, "queue_id": settings.credentials.queue_id}
     fields = names | {"subscription_id": settings.subscription_id} | surveyed.fields
@@ -152,6 +159,11 @@ async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
 
 
 async def _read_documents(reader: TaskReader, task: Task) -> Documents:
+    """Fetch a task's payload and return value from Orbit.
+
+    A Celery task's payload is its message, which has the arguments that its sender may have hidden. So it is left out,
+    and so are the parts of a result that can contain messages.
+    """
     if task.facts.run is None:
         return Documents(None, None)
     if key_id_in(task.facts.run.task.handler_version):

@@ -1,4 +1,8 @@
-"""What a web server gives the dashboard for one request."""
+"""The types that a web server passes to the dashboard for one request.
+
+Django's admin, the ASGI app and `receiver work --page` each translate their own request into a `PageRequest`, so the
+views in this package depend on no framework.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PageRequest:
-    """A request of somebody who may look. The server has checked the `csrf` field of a POST.
+    """A request by a user who may see the dashboard. The server has already checked the CSRF token of a POST.
 
-    `path` is relative to the first page, and `fields` has the query and the form. `csrf` is the name and the value of
-    the field that each form must send. `read_only_reason` tells a person without `may_change` why there are no buttons.
-    `machinery` has further pages of the same server, as titles by their links. Each change is added to `change_log`.
-    Times are shown in `zone`.
+    path               relative to the dashboard's first page
+    fields             the query string and the form
+    read_only_reason   tells a user without `may_change` why there are no buttons
+    csrf               the name and the value of the field that each form must send
+    machinery          the titles of the same server's diagnostic pages, by their links
+    zone               the time zone in which times are shown
+    change_log         the views append a line for each change, which the server can write to its audit log
     """
 
     path: str
@@ -37,9 +44,10 @@ class PageRequest:
 
 
 class Connections(NamedTuple):
-    """`settings` have their subscription, and `client` acts on behalf of the user.
+    """What a view reads from: Orbit's `client`, which acts on behalf of the user, and the database pool `lanes`.
 
-    In a running receiver, `instance` has its checks, in the form that `survey` takes.
+    `settings` include the subscription's id. In a running receiver, `instance` has its readiness checks, in the form
+    that `receiver.observe.survey.run_survey` takes. Elsewhere it is empty.
     """
 
     settings: ConsumeSettings
@@ -49,4 +57,4 @@ class Connections(NamedTuple):
 
 
 class Unavailable(Exception):
-    """There are no connections. The message tells the visitor why, and has no secret."""
+    """The dashboard cannot connect or act now. The message tells the user why, and contains no secret."""

@@ -1,4 +1,8 @@
-"""Find the page for a request. Whatever goes wrong with the database or with Orbit becomes a message."""
+"""Route a dashboard request to its view, and render the view's template.
+
+Every server of the dashboard calls `respond` and then `render`. Bad input, and any failure of the database or Orbit,
+becomes a page with a message.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,7 @@ PATHS: Final = frozenset({*STATIC_FILES, *_SURVEY_VIEWS, *_READING_VIEWS, *_CHAN
 
 
 async def respond(request: PageRequest, connect: Connect, within_s: float = REQUEST_TIMEOUT_S) -> Content | Page:
-    """Return what to `render`, or a finished answer. Safe to cancel."""
+    """Return a template with its values for `render`, or a finished response such as a redirect. Safe to cancel."""
     if request.path in STATIC_FILES:
         return static_file(request.path)
     page = await _run_view_safely(request, connect, within_s)
@@ -69,6 +73,7 @@ async def respond(request: PageRequest, connect: Connect, within_s: float = REQU
 
 
 async def _run_view_safely(request: PageRequest, connect: Connect, within_s: float) -> Content | Page:
+    """Check the path and the permission, connect, and run the view. Turn expected errors into pages."""
     if request.path not in PATHS:
         return _message_page("There is no such page", "", HTTPStatus.NOT_FOUND)
     if request.path in _CHANGING_VIEWS and not request.may_change:
@@ -95,6 +100,7 @@ async def _run_view(request: PageRequest, connections: Connections) -> Content |
 
 
 def _error_page(request: PageRequest, error: Exception) -> Content:
+    """Explain a failure. If it has interrupted a change, offer a form that repeats the request."""
     if isinstance(error, HTTPError) and error.status in _CLIENT_ERRORS:
         return _message_page("This cannot be done", error.message or "", HTTPStatus(error.status))
     text = str(error) or "The database or Orbit has not answered in time."
@@ -112,7 +118,7 @@ def _message_page(title: str, text: str, status: HTTPStatus) -> Content:
 
 
 def render(content: Content) -> Fragment:
-    """Fill the template. This takes some milliseconds, and does no I/O after its first call."""
+    """Fill the template, whose first line is the title. This takes some milliseconds, and only does I/O at first."""
     template = _templates().get_template(content.template)
     title, _, html = html_of(template, content.values).strip().partition("\n")
     return Fragment(unescape(title), html, content.status)

@@ -1,4 +1,8 @@
-"""The dashboard at the address of `receiver work --page`, with the pages of the machinery behind it."""
+"""Serve the dashboard from inside a worker, at the address of `receiver work --page`.
+
+The same server also has the receiver's diagnostic pages (`receiver.observe.page`), to which the dashboard links. All
+pages run on the worker's event loop, so a `Share` limits how much of its time they can take from the real work.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ if TYPE_CHECKING:
 READ_TIMEOUT_S: Final = EXCHANGE_S - 0.5
 """The rest of the server's time is for making the page and sending it."""
 MAX_CONCURRENT_REQUESTS: Final = 2
-"""Further requests wait. All have one share of the time, so with many at once, none would be finished in time."""
+"""Further requests wait. All share one budget of time, so with many at once, none would finish in time."""
 
 _NO_BUTTONS: Final = "For buttons, start the worker with --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
 
@@ -53,7 +57,7 @@ async def serve_pages(
 
 
 class Dashboard:
-    """Turns a request into a visit, and puts a frame around the answer."""
+    """Translates the server's requests into `PageRequest`s, and renders the answers as whole HTML pages."""
 
     def __init__(
         self, access: Access, data: PageData, client: OrbitClient, share: Share, diagnostic_links: Mapping[str, str]
@@ -88,12 +92,14 @@ class Dashboard:
         if isinstance(page, Page):
             return page
         fragment = site.render(page)
-        # A proxy that probes the first page must not take it away during an outage, when it is needed most.
+        # The first page always has status 200. Otherwise, a proxy that probes it would hide it during an outage.
         return render_in_frame(fragment if page_request.path else fragment._replace(status=HTTPStatus.OK))
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:
-        """Each visit has its own client, so it takes no connection to Orbit from the receiver."""
+        """Yield the connections for one request. It gets its own Orbit client, so it takes no connection from the
+        receiver.
+        """
         settings, credentials = self._data.settings, self._client.credentials  # they can have been replaced
         checks: dict[str, str | None] = {}
         try:

@@ -1,4 +1,15 @@
-"""What people and monitoring see of a receiver: metrics, problems, its tasks and the page.
+"""What operators and monitoring systems see of a receiver: its metrics, its problems, its tasks and its web pages.
+
+monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
+survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
+problems              turns their findings into advice, with `outbox_problems` and `flow_problems`
+backlog, task_counts  count the deliveries and the tasks that wait in Orbit
+beat                  which worker runs Celery's scheduler
+mistakes              stores the handler's mistakes until an operator dismisses them
+find                  looks up stored and failed results
+search_cache          spares the dashboard from repeating slow searches
+embedded_node         fetches the pages and metrics of an embedded Orbit
+page/, stalls/, tasks/   the diagnostic pages, the search for stalled flows, and the lists of tasks
 
 Only `mistakes` and `beat` write rows.
 """

@@ -1,4 +1,9 @@
-"""What Orbit still has for this receiver: deliveries that wait, those that have failed, and those given up."""
+"""Read this receiver's backlog from Orbit: the deliveries that wait, those that have failed, and those that expired.
+
+A delivery is Orbit's record of sending one event (a task's result) to one subscription. It is retried until a receiver
+acknowledges it, and becomes EXPIRED when it has no attempts left. `receiver status` and the web pages read the backlog,
+and `receiver.observe.problems` decides what is wrong with it.
+"""
 
 from __future__ import annotations
 
@@ -27,37 +32,42 @@ REPORTED_ATTEMPTS: Final = 3
 """An event that is still not acknowledged in this attempt is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
-"""The cause of a delivery whose event a person has discarded in the quarantine, but not yet in Orbit."""
+"""The cause of a delivery that an operator has discarded in the quarantine (dead-letter table), but not yet in Orbit.
+"""
 
 QUARANTINE_TIMEOUT_S: Final = 1.0
 _WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
 
 
 class Backlog(NamedTuple):
-    """The state of a subscription.
-
-    `behind_s` is the age of the oldest PENDING or LEASED delivery, and `overdue_s` the longest time that one has waited
-    for a receiver. `again` has the events that were sent at least REPORTED_ATTEMPTS times, although no receiver has reported the
-    cause of a failure. `capped` has the states with more deliveries than were counted.
-
-    `failing` counts the failed deliveries by cause, and `given_up` the EXPIRED ones among them. Those that expired
-    without a cause are under None. `uncounted` says why there can be more.
-    """
+    """The unacknowledged deliveries of one subscription."""
 
     enabled: bool
+    """False while the subscription is paused."""
     window: int
+    """How many deliveries may be unacknowledged at a time."""
     deliveries: dict[DeliveryState, int]
+    """The number of deliveries in each state."""
     behind_s: float
+    """The age of the oldest PENDING or LEASED delivery."""
     overdue_s: float
+    """The longest time that a delivery has waited for a receiver."""
     again: list[str]
+    """The ids of the events that were sent at least REPORTED_ATTEMPTS times, although no receiver has reported a
+    failure.
+    """
     failing: Counter[str | None]
+    """The number of failed deliveries by cause. Those that expired without a cause are under None."""
     given_up: Counter[str | None]
+    """The EXPIRED deliveries among `failing`."""
     uncounted: str | None = None
+    """Why there can be more failed deliveries than `failing` has, or None if it is complete."""
     capped: tuple[DeliveryState, ...] = ()
+    """The states that have more deliveries than were counted."""
 
     @property
     def stopped(self) -> bool:
-        """Whether deliveries without any attempts left take all places in the window."""
+        """Whether Orbit sends nothing more, because expired deliveries fill the whole window."""
         return self.deliveries[DeliveryState.EXPIRED] >= self.window
 
     @property
@@ -79,7 +89,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
-    with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
+    with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             discarded = await quarantine.discarded_among(
                 [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]

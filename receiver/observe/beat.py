@@ -1,4 +1,8 @@
-"""Who runs Celery's scheduler for `receiver work --beat`, and whether that needs a person."""
+"""Report which worker runs Celery's scheduler for `receiver work --beat`, and whether an operator must step in.
+
+Workers with `--beat` elect a leader through a lease in the database, and only the leader runs the scheduler. This
+module reads that lease and the schedule's entries for `receiver status`, the metrics and the dashboard.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.records.beat.lease import Lease
 
 MAX_LEADERLESS_S: Final = 60.0
-"""A shorter time with nobody in charge is a takeover or a restart. A task in the outbox may wait just as long."""
+"""A shorter time without a leader is just a takeover or a restart. A task in the outbox may wait equally long."""
 
 
 class BeatStore:
@@ -41,7 +45,7 @@ class BeatStore:
         return await self._lanes.read(lambda tx: read_entries(tx, self._scope), budget_s=self._budget_s)
 
     async def dismiss(self) -> bool:
-        """Forget that the workers have used `--beat`, unless one is in charge. Return whether this has changed it."""
+        """Forget that the workers have used `--beat`, unless there is a leader. Return whether anything was changed."""
 
         async def work(transaction: Transaction) -> bool:
             await state.read(transaction, self._scope, LEASE_NAME, lock=True)  # a worker may just be taking over
@@ -53,18 +57,23 @@ class BeatStore:
 
 
 def _is_vacant(lease: Lease | None) -> bool:
+    """Whether `--beat` has been used, but no worker holds the lease now."""
     return lease is not None and not lease.is_held
 
 
 def is_scheduler_working(lease: Lease) -> bool:
-    """Whether entries are being sent. Workers that take turns at a failing scheduler also hold the lease. No I/O."""
+    """Whether the schedule's tasks are being sent. No I/O.
+
+    A held lease is not enough: if the scheduler keeps failing, the workers still hold the lease one after another.
+    """
     return lease.is_held and lease.holder.failure is None
 
 
 def beat_problems(lease: Lease | None) -> Iterator[Problem]:
     """Yield the problem of the scheduler, if it has one. No I/O.
 
-    Nothing tells a team that has given up `--beat` from one whose workers have lost the option, so a person must say.
+    A team that has stopped using `--beat` looks the same as one whose workers have lost the option by accident. So a
+    missing leader stays a problem until an operator dismisses it.
     """
     if lease is None:
         return

@@ -1,4 +1,8 @@
-"""Fetch the web pages and the metrics of this process's embedded node."""
+"""A minimal HTTP client that fetches the web pages and the metrics of an embedded Orbit.
+
+An embedded Orbit is a server (a "node") that runs as a child of this process. The receiver passes its pages and metrics
+on, so that an operator finds everything at the receiver's own addresses.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +22,15 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 TIMEOUT_S: Final = EXCHANGE_S - 0.5
-"""Long enough for the node to give up on a silent database, and short enough to still answer the visitor."""
+"""Long enough for the node to give up on an unresponsive database, and short enough to still answer our own client."""
 
 _CHUNK_BYTES: Final = 64 * 1024
 
 
 class EmbeddedNodeClient:
-    """Asks with the node's token. The methods return None if the node does not answer, and are safe to cancel.
+    """Sends GET requests with the node's token. The methods return None if it does not answer, and are safe to cancel.
 
-    While the node is started again, a request waits for it, because this process keeps its socket open.
+    While the node restarts, a request waits for it, because this process keeps the node's listening socket open.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -59,7 +63,7 @@ class EmbeddedNodeClient:
 
 
 async def _read_response(http: h11.Connection, reader: asyncio.StreamReader) -> Page:
-    """Raises h11.RemoteProtocolError if the connection ends before the answer does."""
+    """Read a whole response. Raises h11.RemoteProtocolError if the connection is closed before its end."""
     status, content_type, body = HTTPStatus.BAD_GATEWAY, "text/plain", bytearray()
     while not isinstance(event := http.next_event(), h11.EndOfMessage):
         if isinstance(event, h11.Response):

@@ -1,4 +1,8 @@
-"""Find the stored and the failed results of a task or a key, and read what they are about."""
+"""Look up results by a task's id or idempotency key, for `receiver show`, `receiver outbox` and the web pages.
+
+A stored result is an event in the inbox table. A failed result is one that Orbit has delivered, but that the receiver
+could not store, so it is looked up in Orbit.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ class FailedResult(NamedTuple):
 
     @property
     def waits_for_retry(self) -> bool:
-        """Whether its function has asked for another try, as an `exactly_once` task can. That is no failure."""
+        """Whether its function has asked for a retry, as an `exactly_once` task can. That does not count as a failure."""
         return self.cause == RETRYING
 
 
@@ -71,7 +75,11 @@ class _EventResult(msgspec.Struct):
 
 
 def summarize_event(stored: StoredEvent) -> EventSummary:
-    """Read a stored event for display. A success that only continues its task gets the code of Celery's retry."""
+    """Decode a stored event for display.
+
+    Celery's retry can be reported as a success whose result says that the task continues. The summary then has the
+    retry's code as its `error_code`.
+    """
     try:
         summary = msgspec.json.decode(stored.event, type=EventSummary)
         result = bytes(msgspec.json.decode(stored.event, type=_EventResult).result).decode()
@@ -83,7 +91,11 @@ def summarize_event(stored: StoredEvent) -> EventSummary:
 async def add_flow_progress(
     flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
 ) -> list[OutboxEntry]:
-    """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
+    """Return the outbox entries, with the progress of each blocked one as its `reason`.
+
+    A blocked entry waits for other tasks. With `members`, the text also names some of those. Raises NotCommitted. Safe
+    to cancel.
+    """
     blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
     reasons = {
         (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)

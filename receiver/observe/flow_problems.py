@@ -1,4 +1,10 @@
-"""What people are told about tasks that wait for others, and what they can do about them. No I/O."""
+"""Describe flows to an operator: their progress, their problems, and the commands that help. No I/O.
+
+A flow is a task that waits in the outbox for other tasks, its *members*. It is either a Celery chord's callback or a
+task that was submitted with `after`. Its *join* is the row that counts the members' outcomes. A flow is *held* if a
+member has not succeeded, so that it cannot start without an operator. `receiver.flows.reading` reads the flows, and
+`receiver status`, `receiver show` and the web pages print these texts.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,10 @@ MEMBER_STATE_PHRASES: Final = {
 
 
 def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
-    """Yield a problem for each flow that needs a person. A check that is overdue by `late_s` is one too."""
+    """Yield a problem for each flow that needs an operator.
+
+    Workers check periodically whether waiting tasks can start. A check that is overdue by `late_s` is also a problem.
+    """
     if not flows.has_tables:
         yield Problem(
             source="outbox",
@@ -99,6 +108,7 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
 
 
 def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
+    """Describe the chords whose members have ended, although the database has no record of the chord itself."""
     descriptions = [
         f"{chord.chord} (with {', '.join(member.id for member in chord.held_by)})" for chord in chords[:MAX_NAMED]
     ]
@@ -145,7 +155,7 @@ def _advise_on_chord(chord: Flow) -> str:
 
 
 def describe_blocking_members(flow: Flow) -> str:
-    """Name the first members that hold a flow, each with its fate."""
+    """Name the first members that keep a flow from starting, and say what has happened to each."""
     join = flow.join
     descriptions = ", ".join(f"{member.id} {MEMBER_STATE_PHRASES[member.state]}" for member in flow.held_by)
     unlisted = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
@@ -191,12 +201,12 @@ def flow_status_fields(flow: Flow) -> dict[str, Any]:
 
 
 def _format_unlisted_count(flows: Sequence[Flow]) -> str:
-    """Return the number of flows that are not named, or an empty text."""
+    """Format the number of flows beyond the MAX_NAMED that a message names. It is empty if there are none."""
     return (
         f"{'at least ' if len(flows) >= MAX_ROWS else ''}{len(flows) - MAX_NAMED:,}" if len(flows) > MAX_NAMED else ""
     )
 
 
 def shell_arguments(*texts: str) -> str:
-    """A key can have any printable characters, and can begin like an option."""
+    """Quote texts for a command line. A key can have any printable characters, and can begin like an option."""
     return shlex.join(["--", *texts] if any(text.startswith("-") for text in texts) else texts)

@@ -1,4 +1,11 @@
-"""The mistakes of a handler in `receiver_state`, where they outlast the process until a person dismisses them."""
+"""Store a handler's mistakes in the table `receiver_state`, where they outlive the process until they are dismissed.
+
+A mistake is a misuse that does not fail the event, but can double or lose rows, such as a write outside of the event's
+transaction (see `receiver.handler.mistakes`). A running receiver records them, `receiver status` and the web pages show
+them, and an operator clears them with `receiver dismiss`.
+
+This module also remembers which handler a receiver was started with, to detect two mistakes in the configuration.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +38,11 @@ if TYPE_CHECKING:
 MAX_SHOWN: Final = 20
 """At most this many mistakes are shown. Further ones appear when these are dismissed."""
 WRITE_INTERVAL_S: Final = 1.0
-"""A handler can make a mistake for every event, so they are written at most this often."""
+"""A handler can make a mistake for every event, so mistakes are written at most this often."""
 
 _MISTAKE_KEY_PREFIX: Final = "mistake:"
 _HANDLER_KEY: Final = "configured_handler"
-"""The `handler_name` with which a receiver has last started. It is empty once the receiver has run without one."""
+"""Names the row with the `handler_name` of the last start. Its value is empty after a start without a handler."""
 
 _log: Final = get_logger(__name__)
 
@@ -113,9 +120,9 @@ async def find_receiver_with_same_handler(
 
 
 async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, kind: MistakeKind, *others: str) -> None:
-    """Log and record a mistake in the configuration, under this receiver's name and the names in `others`.
+    """Log a mistake in the configuration, and record it under this receiver's name and the names in `others`.
 
-    This receiver's name may be mistyped, and then nobody reads its status.
+    The other names get it too, because this receiver's name may be mistyped, and then nobody reads its status.
     """
     mistake = Mistake(kind, settings.handler_name)
     _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
@@ -152,6 +159,7 @@ async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[RecordedMistake
 
 
 async def _write_mistakes(scope: Mapping[str, str], values: Mapping[Mistake, str], transaction: Transaction) -> None:
+    """Write one row for each mistake. An empty value marks it as dismissed."""
     for mistake, value in sorted(values.items()):
         name = f"{_MISTAKE_KEY_PREFIX}{mistake.kind}:{sha256(mistake.line.encode()).hexdigest()}"
         await state.write(transaction, scope, name, value)

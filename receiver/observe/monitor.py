@@ -1,4 +1,7 @@
-"""The pages for monitoring a running receiver: `/metrics`, `/livez` and `/readyz`.
+"""The monitoring endpoints of a running receiver: `/metrics` for Prometheus, and the probes `/livez` and `/readyz`.
+
+`receiver.consume.run` creates one `Monitor` and gives it the parts that it reports on. Values from the database are
+cached in `Recent` objects, so frequent scrapes add no load.
 
 docs/reference/metrics.md explains each check. The manual's list of metrics is generated from the help texts.
 """
@@ -44,10 +47,10 @@ DATABASE_TIMEOUT_S: Final = 2.0
 """The database must answer within this time."""
 
 DATABASE_CHECK_INTERVAL_S: Final = 1.0
-"""The database is asked at most this often, however many requests there are."""
+"""The database is checked at most this often, however many requests there are."""
 
 MAX_IN_DOUBT_PER_QUERY: Final = 64
-"""One query checks at most this many events in doubt."""
+"""One query looks up at most this many events in doubt, which are those whose COMMIT got no answer."""
 
 COUNT_INTERVAL_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""
@@ -60,7 +63,7 @@ _DEFAULT_OUTAGE_REASON: Final = (
 class Monitor:
     """Builds metrics and health checks from a receiver's parts.
 
-    Its only change to them is to settle events in doubt.
+    It only reads them, with one exception: the database check marks events in doubt as stored if it finds them.
     """
 
     def __init__(
@@ -164,12 +167,12 @@ class Monitor:
         quarantined = await self.quarantined()
         outbox_state = (
             None if quarantined is None else await self._outbox_state.get()
-        )  # a silent database is not asked twice
+        )  # skip it if the database has just failed
         lease = None if outbox_state is None else await self._beat_lease.get()
         return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
 
     async def quarantined(self) -> int | None:
-        """Return how many refused events wait for a person, or None if the database does not tell."""
+        """Return how many refused events wait in the quarantine (dead-letter table), or None if that is not known."""
         return None if self.health.outage else await self._quarantine_count.get()
 
     async def _check_database(self) -> str | None:
@@ -188,7 +191,7 @@ class Monitor:
         return None
 
     async def _count_quarantined(self) -> int | None:
-        """Count the refused events that wait for a person, or return None if the database does not tell."""
+        """Count the refused events that wait for an operator, or return None if the query fails."""
         try:
             return len(await self._quarantine.open_delivery_ids(budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError:

@@ -1,4 +1,9 @@
-"""What is wrong with the tasks in the outbox, and what to do about it. No I/O."""
+"""Turn a summary of the outbox into problems with advice for an operator. No I/O.
+
+The outbox is the table in which an application's transactions leave tasks, which a receiver then submits to Orbit. A
+task there is a problem if it waits too long, or was set aside. Some are set aside by a *replay*, which runs the result
+functions again after a restore, so that these submit their tasks a second time. `receiver.observe.problems` calls this.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +23,7 @@ _ANNOUNCEMENT_HINT: Final = (
     " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"
     " the second kind."
 )
+"""Follows the advice that names two possibilities. "The second kind" is a task that was lost and must still run."""
 
 
 def _format_task_count(count: int) -> str:

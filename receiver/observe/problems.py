@@ -1,4 +1,11 @@
-"""What is wrong with a receiver, and what to do about it: for `status`, `doctor` and the page. No I/O."""
+"""Decide what is wrong with a receiver, and what an operator should do about it. No I/O.
+
+`receiver status`, `receiver doctor` and the web pages gather the facts, and `find_problems` turns them into `Problem`s,
+each with a title, advice and usually a command. A problem that is only a consequence of another one is left out.
+
+The *quarantine* is the dead-letter table for events that the receiver has refused. A *replay* reads events from Orbit
+again, after a restore of the database has lost them.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +37,7 @@ if TYPE_CHECKING:
     from receiver.records.outbox.rows import OutboxSummary, TaskList
 
 RECENTLY_STORED_S: Final = 60.0
-"""A receiver that has stored an event within this time is at work."""
+"""A receiver that has stored an event within this time counts as working."""
 MAX_UNCONFIRMED_S: Final = 60.0
 MAX_UNSENT_S: Final = 60.0
 MAX_OVERDUE_S: Final = 300.0
@@ -42,7 +49,8 @@ _FIX_HANDLER_ADVICE: Final = (
     " restart the workers or receivers."
 )
 _SLOW_BODY_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
-"""How the causes begin that a slow body has, before and after it has lost its option."""
+"""How the cause begins if an `exactly_once` task is too slow: first while it has that option, then after its removal.
+"""
 _SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
 _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
@@ -87,12 +95,19 @@ def find_problems(
     flows: FlowOverview | None = None,
     beat: Lease | None = None,
 ) -> list[Problem]:
-    """Return the problems, the worst first. One cause is one problem.
+    """Return the problems, the urgent ones first. One cause gives one problem.
 
-    `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
-    events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
-    event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
-    submitted, but Orbit does not have them. `beat` is the lease of the workers with `--beat`.
+    checks        the problem of each check of /readyz, or None
+    database      why the database does not answer, or None
+    backlog       the deliveries that wait in Orbit, or why they could not be read
+    quarantined   the number of events that wait in the quarantine
+    missing       the number of acknowledged events that the database does not have
+    gone          the number of those that Orbit has removed too, so that they cannot be replayed
+    doubt_s       the age of the oldest unconfirmed COMMIT
+    storing       whether an event was stored a moment ago
+    paused        whether a receiver waits for the end of a restore
+    lost_tasks    tasks that were submitted, but that Orbit does not have
+    beat          the lease by which the workers with `--beat` elect a leader
     """
     problems = [*[_PAUSED] * paused, *_readiness_problems(checks, database), *map(_mistake_problem, mistakes)]
     problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
@@ -181,6 +196,7 @@ def find_problems(
 
 
 def _readiness_problems(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
+    """Yield the problems that the failing checks of /readyz show."""
     failed = {name: text for name, text in checks.items() if text} | ({"database": database} if database else {})
     if "database" in failed:
         yield Problem(
@@ -243,6 +259,7 @@ def _mistake_problem(recorded: RecordedMistake) -> Problem:
 
 
 def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) -> Problem:
+    """Describe refused events. `uncounted` says why there can be more, and `restored` that a replay is still needed."""
     more = (
         ""
         if uncounted is None
@@ -264,7 +281,7 @@ def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) ->
 
 
 def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_keeps_failing: bool) -> Problem:
-    """Describe the deliveries of one cause. With `repeated`, the handler has failed for several events in a row."""
+    """Describe the failed deliveries of one cause."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
@@ -316,7 +333,8 @@ def _waiting_deliveries_problems(
 ) -> Iterator[Problem]:
     """Yield the problems of deliveries that wait without a known cause of failure.
 
-    With `explained`, another problem already says why no event is stored, so their age is not reported.
+    `refused` quarantined events account for as many redeliveries. With `is_explained`, another problem already says why
+    no event is stored, so the deliveries' age is not reported.
     """
     if len(backlog.again) > refused:
         yield Problem(

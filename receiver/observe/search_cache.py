@@ -1,6 +1,7 @@
-"""Remember for a minute that a slow search has found nothing, because an open page renews itself every few seconds.
+"""A cache for the dashboard's slow searches, such as those for lost tasks and stalled flows.
 
-A search that has found something is not remembered, so a page shows a repair at once.
+An open page refreshes itself every few seconds, so a search that has found nothing is not repeated for a minute. A
+result with findings is never cached, so that the page shows at once when an operator has fixed them.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ T = TypeVar("T")
 
 
 class EmptySearchCache(Generic[T]):
-    """The last answer without findings for each subscription. Threads can share it: at worst, two search at once."""
+    """The last result without findings for each subscription. Threads can share it: at worst, two search at once."""
 
     def __init__(self, has_findings: Callable[[T], bool]) -> None:
         self._has_findings = has_findings
         self._entries: dict[str, tuple[float, T]] = {}
 
     async def answer(self, subscription_id: str, search: Callable[[], Awaitable[T]]) -> T:
-        """Return a recent answer, or search again. Raises what `search` raises. Safe to cancel."""
+        """Return the cached result, or search again. Raises what `search` raises. Safe to cancel."""
         now = time.monotonic()
         if (cached := self._entries.get(subscription_id)) is not None:
             valid_until, result = cached

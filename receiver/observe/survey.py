@@ -1,4 +1,8 @@
-"""Look for the problems of a receiver from outside, for `status`, `doctor` and the dashboard."""
+"""Run all health checks of a receiver against its database and Orbit, and collect the findings in a `Survey`.
+
+`receiver status`, `receiver doctor` and the dashboard call `run_survey`. It needs no running receiver. A check that
+fails does not raise: it returns the reason as a `str`, which the survey reports beside the other checks' findings.
+"""
 
 from __future__ import annotations
 
@@ -53,9 +57,10 @@ LOSS_CHECK_TIMEOUT_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS_KEY: Final = "checks"
 UNCONFIRMED_AGE_KEY: Final = "doubt_s"
-"""Under these keys, a running receiver gives its checks, and the age of its oldest unconfirmed COMMIT."""
+"""The keys in `instance` for a running receiver's readiness checks, and for the age of its oldest unconfirmed COMMIT.
+"""
 SYMPTOMS_KEY: Final = "signs"
-"""The key under which `_read_database_fields` returns keyword arguments for `find_problems`. They are removed before printing."""
+"""The key under which `_read_database_fields` returns the `Symptoms`. They are removed before printing."""
 _NO_TABLE_ADVICE: Final = (
     "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
     " `receiver replay --missing`"
@@ -68,7 +73,7 @@ T = TypeVar("T")
 
 
 class Survey(NamedTuple):
-    """The fields that `status` prints, the problems, and a message for each check that got no answer.
+    """The `fields` that `receiver status` prints, the problems, and a message for each check that is `unanswered`.
 
     `warnings` are not certain to be problems, so they change the verdict, but not the exit code.
     """
@@ -89,7 +94,7 @@ class Survey(NamedTuple):
 
 
 class Symptoms(TypedDict):
-    """The signs of trouble in the receiver's tables. These are keyword arguments of `find_problems`."""
+    """What the receiver's tables show of possible trouble. These are keyword arguments of `find_problems`."""
 
     mistakes: list[RecordedMistake]
     paused: bool
@@ -99,7 +104,7 @@ class Symptoms(TypedDict):
 
 
 async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Symptoms:
-    """Read the signs. Raises NotCommitted. Safe to cancel."""
+    """Read the symptoms from the database. Raises NotCommitted. Safe to cancel."""
     return Symptoms(
         mistakes=await read_mistakes(lanes, settings),
         paused=bool(await is_paused(lanes, settings.scope)),
@@ -118,10 +123,14 @@ async def run_survey(
     compare_s: float = LOSS_CHECK_TIMEOUT_S,
     is_brief: bool = False,
 ) -> Survey:
-    """Ask the database and Orbit. `instance` is what a running receiver has said, or why it has not. Safe to cancel.
+    """Query the database and Orbit, and return the findings. Safe to cancel.
 
-    For a page it `is_brief`: it does not count the events of the last day, reads no entries of Celery's schedule, and
-    asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or stalled flows.
+    `instance` has the fields that a running receiver has reported, or the reason why it has not. `compare_s` limits the
+    loss check, which compares the events that Orbit has as acknowledged with those in the database.
+
+    The dashboard sets `is_brief`. The survey then does not count the events of the last day, reads no entries of
+    Celery's schedule, and asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or
+    stalled flows.
     """
     database, backlog = await asyncio.gather(
         result_or_reason(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
@@ -244,7 +253,7 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
 
 
 async def result_or_reason(query: Coroutine[Any, Any, T]) -> T | str:
-    """Return the answer, or why there is none."""
+    """Return the result of a query, or the reason why it has failed."""
     try:
         return await query
     except (DatabaseError, OrbitError) as error:
@@ -256,6 +265,7 @@ async def result_or_reason(query: Coroutine[Any, Any, T]) -> T | str:
 async def _read_database_fields(
     lanes: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
 ) -> dict[str, Any] | str:
+    """Return the fields that come from the database, or a message if a table is missing."""
     queries = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
     tables = await queries.tables()
     fields: dict[str, Any] = {}
@@ -286,9 +296,10 @@ async def _read_database_fields(
 
 
 async def _check_missing_events(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
-    """Run the loss check here, so that `status` does not depend on a running receiver.
+    """Run the loss check here, so that `status` does not depend on a running receiver. Return its fields.
 
-    Add to `coverage` up to when Orbit has removed events, and how many lost events are among them.
+    Two fields are added to `coverage` instead, where they survive a later error: up to when Orbit has removed its
+    events, and how many lost events are among the removed ones.
     """
     try:
         async with asyncio.timeout(within_s):

@@ -1,4 +1,8 @@
-"""What a running receiver has done so far. `monitor` makes metrics of it, and `page` shows it to people."""
+"""In-memory counters of the events that this receiver process has handled since its start.
+
+`receiver.consume` updates one `Tally` for each event. `receiver.observe.monitor` exports it as metrics, and
+`receiver.observe.page` draws charts from it. It also notices when the user's handler keeps failing.
+"""
 
 from __future__ import annotations
 
@@ -29,17 +33,17 @@ _log: Final = get_logger(__name__)
 
 
 class Totals(NamedTuple):
-    """How many events were stored since the start, and how many were not."""
+    """A number of events that were stored, and of `others` that were not."""
 
     stored: int
     others: int
 
 
 class PeriodCounter:
-    """The number of events in each of the last `number` periods of `length_s` seconds.
+    """The number of events in each of the last `period_count` periods of `length_s` seconds, for a bar chart.
 
-    It only has the totals at the beginning of each period with an event, so counting an event costs almost nothing. All
-    times are those of `time.monotonic()`.
+    It only keeps the running totals at the start of each period that had an event, so counting an event costs almost
+    nothing. All times are those of `time.monotonic()`.
     """
 
     def __init__(self, length_s: int, period_count: int) -> None:
@@ -64,15 +68,15 @@ class PeriodCounter:
 
 
 class Tally:
-    """Counts events by outcome.
+    """Counts events by outcome, and keeps these statistics.
 
-    `ages` are seconds from the change of a task to the COMMIT of its event, by the clocks of the platform's database
-    and of this machine. `durations` are seconds from the start of a handler to the COMMIT. `last_applied_at` is when an
-    event last updated a view: a time of `time.time()`, or 0. `last_stored_at` is when an event was last stored, and
-    `last_age_s` its age. `last_attempts` counts events that were not stored although it was their last attempt, and
-    `attempts_left` has how many each event had left that was not stored.
-
-    `last_15_minutes` and `last_24_hours` count the events of the last 15 minutes and 24 hours.
+    ages              seconds from a task's change to the COMMIT of its event, by Orbit's database clock and ours
+    durations         seconds from the start of a handler to the COMMIT
+    last_applied_at   when an event last updated its task's view (the row with its latest state), as Unix time, or 0
+    last_stored_at    when an event was last stored, as Unix time, or 0
+    last_age_s        the age of that event
+    last_attempts     the number of events that were not stored although it was their last attempt
+    attempts_left     how many attempts each event that was not stored had left
     """
 
     def __init__(self) -> None:
@@ -137,7 +141,7 @@ class Tally:
             )
 
     def record_stored(self, event: Event, applied: Applied, started_at: float) -> None:
-        """Record that an event is committed. `begun` is a time of `time.monotonic()`."""
+        """Record that an event is committed. `started_at` is when its handling began, by `time.monotonic()`."""
         self.durations.add(time.monotonic() - started_at)
         if not applied.duplicate:
             now = time.time()

@@ -1,7 +1,10 @@
-"""How many tasks wait in Orbit: for a worker, by queue name, or for a person to review, repeat or resume them.
+"""Count the tasks that wait in Orbit: for a worker, or for an operator who must review them, retry them or resume a
+queue.
 
-Orbit counts by handler, and only the app knows the queue of each. So the numbers follow the same rule by which workers
-choose their tasks, also for a task that was sent before its route changed.
+The metrics, `receiver status` and the web pages show these numbers.
+
+Orbit counts due tasks by handler, and only the app knows the queue name of each handler. So the counts by queue name
+follow the rule by which workers choose their tasks, even for a task that was sent before its route changed.
 """
 
 from __future__ import annotations
@@ -19,15 +22,18 @@ if TYPE_CHECKING:
     from orbit.sdk import TaskCauses
 
 UNKNOWN_QUEUE: Final = "(unknown)"
-"""Stands for the tasks that this app does not define, which more of its workers would not take either."""
+"""The queue name for tasks that this app does not define. Starting more of its workers would not help those."""
 TIMEOUT_S: Final = 2.0
 
 NOT_STARTED_CAUSES: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
-"""The causes of a task that has failed for lack of a worker: none came in time, or it ended before the call."""
+"""The causes of a task that has failed for lack of a worker: none came in time, or it died before calling the task."""
 
 
 async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] | None:
-    """Return None if the receiver's handler is no App, or if Orbit does not tell in time. Safe to cancel."""
+    """Count the due tasks by queue name. Safe to cancel.
+
+    Return None if the receiver's handler is not an App, or if Orbit does not answer in time.
+    """
     if not isinstance(handler, App):
         return None
     try:
@@ -39,7 +45,7 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
 
 
 def count_by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
-    """Add up the counts. An empty queue has 0, so that an autoscaler can tell it from a missing answer.
+    """Add up Orbit's counts by queue name. An empty queue has 0, so that an autoscaler can tell it from missing data.
 
     A task whose queue is None, such as the notice of a revocation, is for any worker, and is not counted.
     """
@@ -55,14 +61,17 @@ def count_by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) 
 
 
 class ReviewCount(NamedTuple):
-    """The number of tasks that need review and that no retry has replaced. If it is `capped`, there can be more."""
+    """The number of tasks that need review and that no retry has replaced. With `is_capped`, there can be more."""
 
     tasks: int
     is_capped: bool
 
 
 class UnstartedCount(NamedTuple):
-    """The same for the tasks that have failed while they waited for a start. `command` repeats them."""
+    """The number of tasks that have failed before they started, and the `command` that retries them.
+
+    With `is_capped`, there can be more.
+    """
 
     tasks: int
     is_capped: bool
@@ -76,10 +85,10 @@ async def count_reviews(client: OrbitClient, within_s: float) -> ReviewCount | N
 
 
 async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None:
-    """Return Orbit's counts, or None if it does not answer in time or refuses. Safe to cancel.
+    """Return Orbit's counts of tasks by state and cause, or None if it refuses or is too slow. Safe to cancel.
 
-    A failure is no problem here: a receiver works without tasks:read and with an older node, and other checks report an
-    outage.
+    An error is not reported here: a receiver works without tasks:read and with an older node, and other checks report
+    an outage.
     """
     try:
         async with asyncio.timeout(within_s):
@@ -89,7 +98,7 @@ async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None
 
 
 async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
-    """Whether Orbit says in time that the queue is paused. As for `read_causes`, a failure is none. Safe to cancel."""
+    """Whether Orbit's queue is paused. An error counts as False, for the reasons in `read_causes`. Safe to cancel."""
     try:
         async with asyncio.timeout(within_s):
             queues = (await client.list_queues()).queues

@@ -1,4 +1,8 @@
-"""Read what the pages show. The database and Orbit are asked rarely, however many people look."""
+"""Read the data for the receiver's diagnostic web pages, which are in `receiver.observe.page.views`.
+
+The pages run inside the receiver's process and refresh themselves. So the data for the overview is cached for a few
+seconds, and the load on the database and Orbit does not grow with the number of visitors.
+"""
 
 from __future__ import annotations
 
@@ -53,11 +57,11 @@ T = TypeVar("T")
 
 
 class DatabaseSnapshot(NamedTuple):
-    """What the page shows from the database.
+    """What the overview shows from the database.
 
-    `events` are the newest ones, or None if the inbox is too large to search without an index.
-
-    `refused` are events of the quarantine that wait for a person, or None if there is no quarantine.
+    `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
+    is when the first one was stored. `refused` are the events that wait for an operator in the quarantine (the
+    dead-letter table), or None if that table does not exist.
     """
 
     tables: TableStats
@@ -76,7 +80,11 @@ class DayCounts(NamedTuple):
 
 
 class _UnthrottledPool(LanePool):
-    """A page does not rest while it has a connection or a lock, for which the storing of events may be waiting."""
+    """A connection pool inside whose transactions a page is not throttled.
+
+    `orbit.page.share` pauses pages that use too much of the event loop's time. A page must not be paused while it has a
+    connection or a lock, because the storing of events may be waiting for that.
+    """
 
     async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         async with uninterrupted():
@@ -149,7 +157,10 @@ class PageData:
         return DatabaseSnapshot(tables, None, None, None, refused, symptoms)
 
     async def _count_day(self, now: datetime) -> DayCounts:
-        """Count the events of the last day. A period is counted now and then, and a last time when it is over."""
+        """Count the events of the last day for the chart, by period.
+
+        Counts are cached. That of a period which can still get events is dropped every RECOUNT_S, until it is final.
+        """
         current = now.replace(minute=now.minute // 15 * 15, second=0, microsecond=0)
         period_starts = [current - index * PERIOD for index in range(PERIODS_PER_DAY)]
         clock = time.monotonic
@@ -178,7 +189,7 @@ class PageData:
 
 
 async def result_or_reason(query: Awaitable[T], within_s: float | None = None) -> T | str:
-    """Return what the database or Orbit says, or why there is no answer."""
+    """Return the result of a query to the database or Orbit, or the reason why it has failed."""
     try:
         async with asyncio.timeout(within_s or QUERY_TIMEOUT_S):
             return await query

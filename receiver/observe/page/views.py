@@ -1,7 +1,11 @@
-"""The pages: an overview, older events, and everything about one id. Those of an embedded Orbit are below tasks/.
+"""The views of the receiver's diagnostic web pages: an overview, a list of older events, and a search by id or key.
 
-In `receiver work`, they are the machinery behind the dashboard. Its first page has the only verdict, so the two
-overviews have other addresses there, and only show figures.
+`receiver consume --page` serves them with `serve_pages`. If Orbit is embedded (a child process of this one, the
+"node"), its own pages are proxied below tasks/.
+
+`receiver work --page` serves them behind the dashboard, which calls them "the machinery". Only the dashboard's first
+page then says whether everything works. So the receiver's overview and Orbit's move to other paths, and only show
+figures.
 """
 
 from __future__ import annotations
@@ -69,7 +73,7 @@ if TYPE_CHECKING:
 
 PAGE_SIZE: Final = 50
 HISTORY_TIMEOUT_S: Final = 1.0
-"""Every search first asks Orbit, and must still have time for the receiver's tables if Orbit is silent."""
+"""Every search first asks Orbit, and must still have time for the receiver's tables if Orbit does not answer."""
 
 T = TypeVar("T")
 
@@ -95,7 +99,7 @@ async def serve_pages(
 
 
 class ReceiverPages:
-    """Fills the templates."""
+    """The views. Each returns a template's name with its values, or a finished response such as a redirect."""
 
     def __init__(self, data: PageData, client: OrbitClient, *, behind_dashboard: bool = False) -> None:
         self._behind_dashboard = behind_dashboard
@@ -110,7 +114,7 @@ class ReceiverPages:
         return {"results": "The results that this worker stores", **node_links}
 
     def site(self, dashboard: Mapping[str, View] | None = None, share: Share | None = None) -> Site:
-        """Return the site with all pages, and with those of a `dashboard`, which have the same `share`."""
+        """Return the site with these pages and those of a `dashboard`. `share` limits the event loop time of them all."""
         views: dict[str, View] = {
             "/results" if self._behind_dashboard else "/": self.overview,
             "/events": partial(self._with_error_page, self.events),
@@ -138,6 +142,7 @@ class ReceiverPages:
         return forwarded | {BEHIND_DASHBOARD: "1"} if self._behind_dashboard else forwarded
 
     async def _with_error_page(self, view: View, request: Request) -> Content | Page:
+        """Call a view, and turn bad input or a database error into a page that explains it."""
         try:
             return await view(request)
         except InvalidValue as error:
@@ -228,6 +233,7 @@ class ReceiverPages:
     async def _search_results(
         self, request: Request, key: str, as_id: str | None, history: CeleryHistory | str | None
     ) -> Content | Page:
+        """Gather what the inbox, the quarantine, the outbox and Orbit know of an id or a key, and choose the page."""
         queries = self._data.queries
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
@@ -320,11 +326,12 @@ class ReceiverPages:
 
 
 def position_query(event: StoredEvent) -> str:
-    """Return the place of an event in the list, for the link to older ones."""
+    """Return the query string of the link to the events that are older than this one."""
     return f"at={format_time(event.accepted_at)}&id={event.event_id}"
 
 
 async def _resolved(value: T) -> T:
+    """Return a value that is already known, in place of a query in `asyncio.gather`."""
     return value
 
 

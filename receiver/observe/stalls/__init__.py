@@ -1,6 +1,10 @@
-"""Work that will not finish by itself, although none of the application's tasks has failed. Only reads.
+"""Detect work that will never finish by itself, although none of the application's tasks has failed. Only reads.
 
-flows      finds the unfinished flows that no live task leads to
+A *flow* is a task that waits for others: a chord's callback, or a task with `after`. It is *stalled* if no *live* task
+(one that has not finished, or whose result is not stored yet) can still bring it forward. `receiver.observe.survey`
+runs these searches.
+
+flows      finds the stalled flows
 live       lists the live tasks with their messages: in the outbox, in Orbit, or with a result that is not stored yet
 internal   finds the failing and the cancelled tasks that we run for Celery, which the lists of tasks leave out
 report     no I/O: what an operator is told about all these

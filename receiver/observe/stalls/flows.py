@@ -1,7 +1,13 @@
-"""Find the unfinished flows that no live task leads to.
+"""Find stalled flows: tasks that wait for other tasks which will never report an outcome.
 
-The joins are read before and after the search for their tasks, and only one that has not changed in between is stalled.
-A search that reaches one of its bounds decides nothing: the flows that are left count as unchecked.
+A flow is a chord's callback or a task with `after`. Its *join* is the row that counts the outcomes of the tasks that it
+waits for, its *members*. A task is *live* until it has finished and its result is stored, and it *leads to* a flow if
+it is a member or will send one. A flow is stalled if no live task leads to it. `receiver.observe.survey` runs this
+check for `receiver status` and the dashboard.
+
+Workers go on during the check. So the joins are read before and after the search for their tasks, and a flow only
+counts as stalled if its join has not changed in between. A search that reaches one of its limits proves nothing, so the
+remaining flows are reported as unchecked.
 """
 
 from __future__ import annotations
@@ -40,7 +46,7 @@ if TYPE_CHECKING:
 
 SEARCH_LIMIT: Final = 20_000
 BRIEF_SEARCH_LIMIT: Final = 2000
-"""`status` reads at most so many joins and live tasks, and a page, which renews itself, fewer."""
+"""The most joins and live tasks that a check reads. The lower limit is for the dashboard, which refreshes itself."""
 SEARCH_TIMEOUT_S: Final = 20.0
 
 _UNREADABLE: Final = (
@@ -52,9 +58,11 @@ _UNREADABLE: Final = (
 class StalledFlow(NamedTuple):
     """A flow that no live task leads to.
 
-    `member` is Celery's id of a task that has raised Ignore, or the key of a task whose result will not come.
+    `member` is the culprit, if it is known: Celery's id of a task that has raised Ignore, or the key of a task whose
+    result will not come.
+
     Outside of a transaction, a chord's members are sent one by one, and no row says whether the sender is still alive.
-    So a chord `may_be_sending` unless its rows show more.
+    So `may_be_sending` is true for a chord unless its rows prove that the last member was sent.
     """
 
     flow: Flow
@@ -63,7 +71,10 @@ class StalledFlow(NamedTuple):
 
 
 class StallReport(NamedTuple):
-    """The `stalled` flows, the oldest first, and why some others are `unchecked`. Only the first few are described."""
+    """The `stalled` flows, the oldest first. `unchecked` says why some flows could not be checked, if so.
+
+    Only the first few flows have details such as their names.
+    """
 
     stalled: Sequence[StalledFlow] = ()
     unchecked: str | None = None
@@ -83,7 +94,7 @@ class StallCheck:
         self._unchecked_reason: str | None = None
 
     async def run(self, within_s: float = SEARCH_TIMEOUT_S) -> StallReport:
-        """Return what was found in this time. Safe to cancel."""
+        """Run the check, and return what was found within the time limit. Safe to cancel."""
         stalled: list[StalledFlow] = []
         try:
             async with asyncio.timeout(within_s):
@@ -100,7 +111,11 @@ class StallCheck:
         return StallReport(tuple(stalled), self._unchecked_reason)
 
     async def _read_open_joins(self) -> dict[Join, datetime]:
-        """A held task with `after` is a problem anyway. A held chord needs its other members to call its errback."""
+        """Return the joins to check, each with the time at which its flow was sent.
+
+        A join is *held* if one of its members has not succeeded. A held task with `after` is left out, because it is
+        reported anyway. A held chord is checked, because its errback is only called when the other members have ended.
+        """
         # With several queues in one database, a row that names none can belong to any.
         queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
         sent_at = {}
@@ -115,6 +130,7 @@ class StallCheck:
         return sent_at
 
     async def _find_stalled_tasks(self, waiting: Sequence[Join]) -> list[StalledFlow]:
+        """Return the tasks with `after` that wait for a member whose result will never be delivered."""
         if not waiting:
             return []
         names = await self._outbox.receiver_names() or [""]
@@ -142,6 +158,7 @@ class StallCheck:
         return task_ids - {run.task.task_id for run in page.tasks if _is_live(run)}
 
     async def _find_stalled_chords(self, sent_at: Mapping[Join, datetime]) -> list[StalledFlow]:
+        """Go through the messages of the live tasks, and return the chords that none of them mentions."""
         suspects = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._limit)
@@ -163,10 +180,12 @@ class StallCheck:
         return await self._explain_chords(flows) if flows else []
 
     async def _keep_unchanged(self, suspects: Sequence[Join]) -> Sequence[Flow]:
+        """Read the joins again, and return the flows of those that have not changed since the first read."""
         current = set(await lookups.fetch_by_ids(self._rows, [join.id for join in suspects[:MAX_ROWS]]))
         return await self._flows.describe_first([Flow(join) for join in suspects if join in current], MAX_NAMED)
 
     async def _explain_chords(self, chords: Sequence[Flow]) -> list[StalledFlow]:
+        """Find out why the first few chords are stalled, as far as the rows show it."""
         ignored = await self._find_ignored_members([flow.join for flow in chords[:MAX_NAMED]])
         stalled = []
         for flow in chords[:MAX_NAMED]:
@@ -179,7 +198,7 @@ class StallCheck:
         return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[MAX_NAMED:])]
 
     async def _find_ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
-        """Return by the id of its join the newest task of each chord that has raised Ignore, as far as it is found."""
+        """Return Celery's id of the newest member of each chord that has raised Ignore, by the id of the chord's join."""
         remaining = {join.id.removeprefix(CHORD_PREFIX): join for join in chords}
         member_by_join: dict[str, str] = {}
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)
@@ -200,6 +219,7 @@ class StallCheck:
 
 
 def _is_live(run: FoundTask) -> bool:
+    """Whether a task is unfinished, was retried, or has a result that Orbit can still deliver."""
     if run.task.state not in OVER or run.task.retried is True:
         return True
     delivery = run.delivery or None
@@ -207,5 +227,6 @@ def _is_live(run: FoundTask) -> bool:
 
 
 def _is_ignored(run: FoundTask) -> bool:
+    """Whether a Celery task has raised Ignore, and has not just replaced itself with another task."""
     task = run.task
     return status_of(task.state, task.error_code) == "IGNORED" and not run.replaced and ID_LABEL in task.labels

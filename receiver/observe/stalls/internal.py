@@ -1,9 +1,11 @@
-"""Find the failing and the cancelled tasks that we run for Celery, such as the one that sends a chord's callback.
+"""Find internal tasks that keep failing or were cancelled, for `receiver status`, `receiver dismiss` and the dashboard.
 
-The lists leave these tasks out until they have used up their attempts, which takes a long time.
+Internal tasks (announcements) are those that we run on Celery's behalf, such as the one that sends a chord's callback.
+The lists of tasks leave them out until they have used up their attempts, which takes a long time.
 
-`orbit task cancel --all` can hit such a task unnoticed, and its chord's callback is then never sent. That search starts
-in Orbit, because no index tells the few released joins of chords from the many of `after`.
+`orbit task cancel --all` can cancel such a task unnoticed, and the chord's callback is then never sent. The search for
+these starts with the cancelled tasks in Orbit, and then finds each chord's *join*, the row that counts its members. It
+cannot start with the joins, because no index separates the few released joins of chords from the many of `after`.
 """
 
 from __future__ import annotations
@@ -47,14 +49,17 @@ class FailingInternalTask(NamedTuple):
 
 
 class CancelledChord(NamedTuple):
-    """A chord, and its cancelled task."""
+    """A complete chord's join, and the cancelled internal task that should have sent its callback."""
 
     join: Join
     run: FoundTask
 
 
 async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str) -> list[FailingInternalTask]:
-    """Return the newest that keep failing, and that have failed for good. Raises OrbitError. Safe to cancel."""
+    """Return the newest internal tasks that keep failing or have failed permanently.
+
+    Raises OrbitError. Safe to cancel.
+    """
     unfinished = await list_internal_tasks(
         client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING]
     )
@@ -73,7 +78,10 @@ async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str)
 async def find_cancelled_chords(
     client: OrbitClient, lanes: Lane | LanePool, subscription_id: str
 ) -> list[CancelledChord]:
-    """Return the chords that nobody has retried or dismissed. Raises OrbitError and NotCommitted. Safe to cancel."""
+    """Return the chords whose internal task was cancelled, unless an operator has retried or dismissed them.
+
+    Raises OrbitError and NotCommitted. Safe to cancel.
+    """
     cancelled = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in cancelled if run.task.key}
     rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
@@ -92,7 +100,7 @@ async def find_cancelled_chords(
 async def list_internal_tasks(
     client: OrbitClient, subscription_id: str, states: list[TaskState], *, limit: int = MAX_ROWS
 ) -> list[FoundTask]:
-    """Return the newest in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
+    """Return the newest internal tasks in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
     search = SearchTasks(
         subscription_id=subscription_id,
         states=states,
@@ -112,7 +120,7 @@ async def list_internal_tasks(
 
 
 async def search_pages(client: OrbitClient, search: SearchTasks, limit: int) -> AsyncIterator[Sequence[FoundTask]]:
-    """Yield the pages of a search, with at most `most` tasks in all. Raises OrbitError. Safe to cancel."""
+    """Yield the pages of a search, with at most `limit` tasks in all. Raises OrbitError. Safe to cancel."""
     for _ in range(limit // search.limit):
         page = await search_tasks(client, search)
         yield page.tasks
@@ -122,7 +130,10 @@ async def search_pages(client: OrbitClient, search: SearchTasks, limit: int) -> 
 
 
 def repeated_failure(attempts: Sequence[AttemptRecord]) -> str | None:
-    """Return the last error code if a task has failed, and its retry has too. A deploy can cost one attempt. No I/O."""
+    """Return the last error code if a task has run at least twice, and its last attempt has failed. No I/O.
+
+    A single failure is not reported, because a deploy can cost one attempt.
+    """
     match [attempt for attempt in attempts if attempt.started_at and attempt.ended_at]:
         case [_, *_, last] if last.outcome != "SUCCEEDED":
             return last.error_code or last.outcome or None

@@ -1,11 +1,13 @@
-"""List the keys of Celery's live tasks while workers go on, and read their messages.
+"""List the keys of all live Celery tasks, and read their messages, for the check in `receiver.observe.stalls.flows`.
 
-A task moves from the outbox to Orbit, and from there to a delivery. The transaction that stores its result writes its
-successors to the outbox. No snapshot covers all these places, so they are read in the direction in which tasks move.
-The outbox comes last, together with every row that has left it since the search began. So a task that was live at the
-start is listed, or one of its successors is, or it has ended without any.
+A task is *live* until it has finished and its result is stored. It moves from the outbox table to Orbit, and from there
+to a delivery of its result. The transaction that stores the result writes the task's successors to the outbox.
 
-A message tells which chords its task leads to; `receiver.repair.prune.chords` says why.
+Workers go on during the scan, and no snapshot covers all these places. So they are read in the direction in which tasks
+move. The outbox comes last, together with every row that has left it since the scan began. So a task that was live at
+the start is listed, or one of its successors is, or it has ended without any.
+
+A message contains the ids of the chords that its task leads to; `receiver.repair.prune.chords` says why.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class TooManyTasks(Exception):
 
 
 class LiveTaskScan:
-    """One search among at most `most` tasks. `rows` has the queue's id as its scope."""
+    """One scan of at most `limit` live tasks. `rows` must have the queue's id as its scope."""
 
     def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, limit: int) -> None:
         self._client = client
@@ -51,11 +53,11 @@ class LiveTaskScan:
         self._seen: set[str] = set()
 
     async def keys(self, likely_since: Callable[[], datetime]) -> AsyncGenerator[list[str]]:
-        """Yield the keys in pages. Raises TooMany, OrbitError and NotCommitted. Safe to cancel.
+        """Yield the tasks' idempotency keys in pages. Raises TooManyTasks, OrbitError and NotCommitted. Safe to cancel.
 
-        The tasks from `likely_since` on come first, so that a caller can usually stop before it gets to old ones, such
-        as thousands of reminders with an ETA. It is asked again for each page, so the caller can also skip the
-        backlog between two chords.
+        Tasks that were created after `likely_since()` come first, so that a caller can usually stop before it gets to
+        old ones, such as thousands of reminders with an ETA. That function is called again for each page, so the caller
+        can also skip the backlog between two chords.
         """
         began_at = await self._rows.now()
         sources = (
@@ -74,6 +76,7 @@ class LiveTaskScan:
                 yield keys
 
     def _take_unseen(self, names: Iterable[str]) -> set[str]:
+        """Return the keys or ids that this scan has not seen yet, and remember them. Raises TooManyTasks."""
         unseen = set(names) - self._seen
         self._seen |= unseen
         if len(self._seen) > self._limit:
@@ -127,6 +130,7 @@ async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[t
 
 
 def _decode_message(stored: Mapping[str, Any]) -> MessageText:
+    """Return the searchable text of a stored message. It `is_whole` unless a chord's id could be hidden from a search."""
     try:
         text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
     except InvalidConfiguration:  # a web process need not have the keys

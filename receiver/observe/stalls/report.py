@@ -1,7 +1,11 @@
-"""What an operator is told about stalled flows and failing internal tasks. No I/O.
+"""Describe stalled flows and failing internal tasks to an operator, with the commands that help. No I/O.
 
-What the rows prove is `urgent`, and makes `status` exit with 1. Anything else is a warning, which only changes the
-verdict.
+A flow is a chord's callback or a task with `after`. It is stalled if no unfinished ("live") task can still bring it
+forward. An internal task is one that we run on Celery's behalf, for example to send a chord's callback. The other
+modules of this package find both, and `receiver.observe.survey` calls this one.
+
+A stall that the database proves is `urgent`, and makes `receiver status` exit with 1. Any other is a warning, which
+only changes the one-sentence verdict.
 """
 
 from __future__ import annotations
@@ -113,7 +117,10 @@ def internal_task_problem(failing: FailingInternalTask) -> Problem:
 
 
 def internal_task_note(failing: FailingInternalTask) -> str:
-    """Describe an internal task that has failed for good. The lists and the verdict have it as any failed task."""
+    """Describe an internal task that has failed permanently.
+
+    This is only a note, because the lists and the verdict already count it like any other failed task.
+    """
     return (
         f"{_describe_internal_task(failing.run)} has failed: {failing.cause}. Its flow stands still."
         f" Once the cause is fixed, run: orbit task retry {failing.run.task.task_id}"

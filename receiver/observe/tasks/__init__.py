@@ -1,11 +1,14 @@
-"""The user's tasks, each as one row with one state, for the dashboard and the commands. Only reads.
+"""A read-only view of the user's tasks, with one row and one state for each, for the dashboard and the commands.
 
-state       decides the state from what Orbit, the outbox, the inbox and the quarantine know of a task
-causes      says what a code means
+What is known of a task is spread over Orbit and three tables: the outbox (not submitted yet), the inbox (result stored)
+and the quarantine (result refused). This package puts the pieces together.
+
+reader      gathers the facts about some tasks from these places
+state       decides a task's state from those facts
+causes      explains error codes
 queues      the queues by their names, with their workers
-reader      gathers the facts about some tasks
-lists       merges the places where tasks can be into pages of one list
-steps       tells what has happened to a task
+lists       filters and paginates tasks across all places
 history     finds one task by any id, with its earlier runs and its last exception
-summary     what needs a person, and the verdict
+timeline    lists what has happened to a task
+summary     what needs an operator, the counts of the queues, and the overall verdict
 """

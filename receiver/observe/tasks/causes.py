@@ -1,4 +1,8 @@
-"""Say in plain words what a cause means that is a code of ours, and not the task's own exception. No I/O."""
+"""Explain our own error codes, such as LEASE_EXPIRED, in a sentence for the dashboard and `receiver tasks`. No I/O.
+
+The *cause* of a failed task is either such a code or the task's own exception, as `Class at file:line`. Only the codes
+need an explanation. In the sentences, "it" is the task.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 
 def explain_cause(cause: str) -> str:
-    """Return a sentence, or an empty text if the cause speaks for itself."""
+    """Return a sentence that explains the cause, or an empty string if it is the task's own exception."""
     if cause.startswith(f"{KeyMissing.__name__}("):  # only ours has the id of a key
         return _NO_KEY
     code = cause.partition(" at ")[0]

@@ -1,4 +1,11 @@
-"""One task with all its runs, found by anything that a log or a program can have of it."""
+"""Find one task by any of its identifiers, and read its history, for the dashboard's task page and `receiver show`.
+
+An operator may have Celery's id, an idempotency key, or Orbit's id of a task, an event or a delivery. The dashboard's
+own links use a `ref` (see `receiver.observe.tasks.reader.Task`).
+
+What the user calls one task can be several tasks in Orbit, because each retry is a new one. These are called its
+*runs*, and a task is always shown by its last run.
+"""
 
 from __future__ import annotations
 
@@ -37,16 +44,17 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.reader import Task, TaskReader
 
 MAX_AUDITED_RUNS: Final = 10
-"""People's decisions are read for so many of the last runs."""
+"""Operators' decisions, such as a retry or a cancellation, are read for this many of the last runs."""
 MAX_RECEIPTS_COUNTED: Final = 100_000
 _PAGE_SIZE: Final = 100
 
 
 class TaskHistory(NamedTuple):
-    """What has happened to a task.
+    """Everything that the page of one task shows.
 
-    `call` has the whole arguments. For a task that waits for others, `members` has the first ones that it waits for,
-    each with its task if that is found. `receipts` counts the calls of `once` that all its runs have committed.
+    `call` has the unabridged arguments. `has_earlier` says that there are older runs than the `timeline` shows. If the
+    task waits for others, `flow` has its progress, and `members` the first of those others, each with its task if that
+    is found. `receipts` counts the calls of `once` that all its runs have committed.
     """
 
     task: Task
@@ -91,7 +99,7 @@ async def _read_task(reader: TaskReader, task_id: str) -> Task | None:
 
 
 async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
-    """The id can also be that of an event or a delivery, as in the receiver's log."""
+    """Find a task by its id in Orbit, or by the id of an event or a delivery, as the receiver's log has them."""
     if (orbit_id := as_orbit_id(text)) is None:
         return None
     if (task := await _read_task(reader, orbit_id)) is not None:
@@ -122,11 +130,13 @@ async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
+    """Find a task that waits for others, by the id of its chord or callback."""
     flow = await reader.flows.find(text)
     return await _find_by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
 
 
 async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
+    """Find a task that Orbit does not have yet, by Celery's id."""
     for spelling in spellings_of(text):
         if (row := await reader.outbox.with_celery_id(spelling)) is not None:
             return (await reader.tasks_from_outbox([row]))[0]
@@ -142,7 +152,7 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
-    """Go from a run that was replaced, or from an announcement that needs nobody, to the task's last run."""
+    """Return the task by its last run, if `task` is a run that was replaced, or one of our internal tasks."""
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:
         return task
@@ -160,6 +170,7 @@ async def _list_runs_with_key(reader: TaskReader, key: str) -> list[TaskSummary]
 
 
 async def _list_runs(reader: TaskReader, task: Task) -> tuple[list[TaskSummary], CeleryHistory | None]:
+    """Return the runs of a task, the oldest first. For a Celery task, also return Orbit's whole history of its id."""
     if task.call is not None and ID_LABEL in task.labels:
         history = await reader.client.get_celery_history(task.labels[ID_LABEL])
         return history.tasks, history
@@ -212,7 +223,7 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
 
 
 async def _count_receipts(reader: TaskReader, task: Task) -> int:
-    """Count up to one more than MAX_RECEIPTS_COUNTED."""
+    """Count the task's committed calls of `once`, up to one more than MAX_RECEIPTS_COUNTED."""
     facts = task.facts
     source = facts.run.task if facts.run else facts.unsent.entry if facts.unsent else facts.stored or facts.refusal
     if source is None or not (key := source.key):
@@ -230,7 +241,10 @@ async def _find_member_task(reader: TaskReader, member: FlowMember) -> Task | No
 
 
 async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSummary]) -> datetime | None:
-    """Orbit only gets a task when a worker runs, so the outbox knows better, as long as it has the row."""
+    """Return when the application sent the task.
+
+    Orbit only gets a task while a worker runs, so the outbox has the better time, as long as it keeps the row.
+    """
     if not runs:
         return task.facts.unsent and task.facts.unsent.entry.created_at.replace(tzinfo=UTC)
     rows = await reader.outbox.find_by_keys([runs[0].key] if runs[0].key else [])
@@ -240,7 +254,10 @@ async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSumma
 
 
 async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[TimelineEntry], bool]:
-    """Also return whether the task has an `exactly_once` body. A result that was stored at once has no step."""
+    """Return the tries to store the task's result, and whether the task is `exactly_once`.
+
+    An ordinary result that was stored at the first try gives no entry.
+    """
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
@@ -276,7 +293,10 @@ def _last_failure(attempts: Sequence[AttemptRecord]) -> CeleryFailure | None:
 
 
 async def _read_audit_logs(reader: TaskReader, runs: Sequence[TaskSummary]) -> dict[str, list[AuditEntry]]:
-    """A credential that may only look has no access to them, and retention may have just removed a run."""
+    """Return the audit entries by the id of each run.
+
+    A run is skipped if the credential is read-only, and so has no access to them, or if retention has just removed it.
+    """
     entries_by_run = {}
     for run in runs:
         try:

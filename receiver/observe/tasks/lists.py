@@ -1,8 +1,12 @@
-"""Lists of the user's tasks. Each place where a task can be is a source, and a page merges the sources.
+"""Filter and paginate the user's tasks, for the dashboard and `receiver tasks`. `read_page` is the entry point.
 
-Every source has its own order and position. So a list is only roughly in the order of time, but going through it skips
-and repeats no task that stays as it is. A source can have many tasks that are not wanted, so none is read on once all
-together have filled the page. A page also has a time limit, and may then be short.
+Tasks are spread over several *sources*: Orbit, the outbox table (tasks that Orbit does not have yet), and the
+quarantine (the dead-letter table for results that could not be stored). A page reads a batch from each source that the
+filter needs, and merges the batches, the newest task first.
+
+Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
+skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
+stops once all sources together have filled the page. A page also has a time limit, and may then be short.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ _SMALL_BATCH_SIZE: Final = 10
 UNFINISHED_STATES: Final = (DisplayState.WAITING, DisplayState.SCHEDULED, DisplayState.RUNNING)
 
 Cursors: TypeAlias = Mapping[str, str]
-"""Where each source goes on, by its name. One that is missing is at its end, and an empty text is its start."""
+"""Where each source continues, by its name. A missing source is exhausted, and an empty string is a source's start."""
 
 _ORBIT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.SCHEDULED: {"states": [TaskState.WAITING], "delayed": True},
@@ -53,6 +57,7 @@ _ORBIT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.NEEDS_REVIEW: {"states": [TaskState.NEEDS_REVIEW]},
     DisplayState.CANCELLED: {"states": [TaskState.CANCELLED]},
 }
+"""The arguments of Orbit's search that find the tasks in each state."""
 _OUTBOX_STATES: Final[Mapping[DisplayState | None, tuple[RowState, ...]]] = {
     None: (RowState.WAITING, RowState.BLOCKED, RowState.REFUSED, RowState.DISCARDED),
     DisplayState.SCHEDULED: (RowState.WAITING,),
@@ -60,6 +65,7 @@ _OUTBOX_STATES: Final[Mapping[DisplayState | None, tuple[RowState, ...]]] = {
     DisplayState.FAILED: (RowState.REFUSED,),
     DisplayState.CANCELLED: (RowState.DISCARDED,),
 }
+"""The states of the outbox rows that can hold tasks in each state. None stands for any state."""
 _UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
 _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.SCHEDULED: _UNFINISHED_RESULTS,
@@ -67,6 +73,7 @@ _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.RUNNING: _UNFINISHED_RESULTS,
     DisplayState.FAILED: {"unstored": True},
 }
+"""The searches for tasks that have ended in Orbit, but have another state because their result is not stored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,21 +110,21 @@ class TaskFilter:
 
 
 class TaskPage(NamedTuple):
-    """Some tasks, and where the list goes on. At its end, `next` is empty."""
+    """Some tasks, and the cursors of the next page. On the last page, `next` is empty."""
 
     tasks: list[Task]
     next: Cursors
 
 
 class _Batch(NamedTuple):
-    """Tasks of one source, each with the position behind it. `next` is None at the source's end."""
+    """Tasks of one source, each with the cursor that follows it. `next` is None if the source is exhausted."""
 
     entries: list[tuple[str, Task]]
     next: str | None
 
 
 _Source: TypeAlias = Callable[[str, int], Coroutine[Any, Any, _Batch]]
-"""Reads about so many tasks from a position."""
+"""Takes a cursor and a batch size, and reads about that many tasks."""
 
 
 def changed_at(task: Task) -> datetime:
@@ -135,7 +142,7 @@ async def read_page(
     cursors: Cursors | None = None,
     within_s: float = SEARCH_TIMEOUT_S,
 ) -> TaskPage:
-    """Return the first page, or that from `positions`. Raises InvalidValue, and what `TaskReader` raises."""
+    """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises."""
     sources = _choose_sources(reader, task_filter)
     start_cursors = (
         dict.fromkeys(sources, "")
@@ -165,15 +172,16 @@ async def read_page(
 
 
 def _sources_needing_more(batches: Mapping[str, _Batch], limit: int) -> set[str]:
-    """Return the sources that have found some tasks, all of which belong on the page."""
+    """Return the sources whose tasks so far all belong on the page, so that their next ones might too."""
     newest = heapq.nlargest(limit, (changed_at(task) for batch in batches.values() for _, task in batch.entries))
     return {name for name, batch in batches.items() if batch.entries and changed_at(batch.entries[-1][1]) >= newest[-1]}
 
 
 async def read_unfinished_outside_orbit(reader: TaskReader, batch_size: int) -> list[TaskPage]:
-    """Return about `most` of each sort of unfinished tasks that Orbit has not got yet, or takes for ended.
+    """Return the unfinished tasks that Orbit's own counts miss, as one page of about `batch_size` for each source.
 
-    Each source is read once for all states. A page's `next` only says that there are more.
+    These are still in the outbox, or have ended in Orbit while their result is not stored. Each source is read once for
+    all states. A page's `next` only says that there are more.
     """
     sources: dict[str, _Source] = {
         "results": partial(_read_orbit, reader, _UNFINISHED_RESULTS, "results"),
@@ -190,7 +198,7 @@ async def read_unfinished_outside_orbit(reader: TaskReader, batch_size: int) -> 
 
 
 def merge_batches(batches: Mapping[str, _Batch], start_cursors: Cursors, limit: int) -> TaskPage:
-    """Take the newest of the sources' first tasks, again and again. No I/O."""
+    """Merge the batches into a page of the newest tasks, and advance each cursor past the tasks taken. No I/O."""
     streams = [[(name, cursor, task) for cursor, task in batch.entries] for name, batch in batches.items()]
     taken = list(islice(heapq.merge(*streams, key=lambda item: changed_at(item[2]), reverse=True), limit))
     next_cursors = {**start_cursors, **{name: cursor for name, cursor, _ in taken}}
@@ -209,6 +217,7 @@ def merge_batches(batches: Mapping[str, _Batch], start_cursors: Cursors, limit: 
 
 
 async def _read_sources(sources: Mapping[str, _Source], cursors: Cursors, batch_size: int) -> dict[str, _Batch]:
+    """Read one batch from each source in `cursors`, concurrently."""
     try:
         async with asyncio.TaskGroup() as group:
             reads = {name: group.create_task(sources[name](cursor, batch_size)) for name, cursor in cursors.items()}
@@ -218,7 +227,10 @@ async def _read_sources(sources: Mapping[str, _Source], cursors: Cursors, batch_
 
 
 def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
-    """A task can be in several sources. In a list of one state, it is only taken from that of its `_home_source`."""
+    """Return the sources that can have tasks which match the filter, by their names.
+
+    A task can be in several sources. So that a list of one state has it only once, it is taken from its `_home_source`.
+    """
     if task_filter.cause == HELD:
         return {"held": partial(_read_held, reader)}
     sources: dict[str, _Source] = {}
@@ -261,6 +273,7 @@ def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
 
 
 def _home_source(task: Task) -> str:
+    """Return the kind of source that is responsible for listing a task: "orbit", "results" or "quarantine"."""
     if task.status.place is not Location.RESULT:
         return "orbit"
     refusal = task.facts.refusal
@@ -272,7 +285,10 @@ def _home_source(task: Task) -> str:
 
 
 def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[str, Any]]:
-    """Let Orbit leave out most of what is not wanted. A name takes two searches, because of the shared handlers."""
+    """Return the arguments of the searches by which Orbit leaves out most tasks that do not match the filter.
+
+    A name takes two searches, because it is either a task's handler, or a label of a task with a shared handler.
+    """
     times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
     if task_filter.name:
         name = name_of(task_filter.name)
@@ -286,6 +302,7 @@ def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[st
 async def _read_orbit(
     reader: TaskReader, conditions: Mapping[str, Any], home: str | None, cursor: str, batch_size: int
 ) -> _Batch:
+    """Search Orbit. With a `home`, only return the tasks that have it as their `_home_source`."""
     page = await reader.search(**conditions, **({"after": cursor} if cursor else {}), limit=batch_size)
     entries = [
         (run.position, task)
@@ -310,7 +327,7 @@ async def _read_outbox(reader: TaskReader, state: RowState, queue_id: str, curso
 
 
 async def _read_next_to_send(reader: TaskReader, queue_id: str, _cursor: str, batch_size: int) -> _Batch:
-    """The oldest rows tell for how long a queue's tasks have waited."""
+    """Read the oldest rows of the outbox, which show how long a queue's tasks have waited."""
     return await _outbox_batch(reader, await reader.outbox.next_to_send(queue_id, batch_size), batch_size)
 
 
@@ -326,6 +343,7 @@ async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: 
 
 
 async def _read_held(reader: TaskReader, cursor: str, batch_size: int) -> _Batch:
+    """Read the tasks that cannot start because a task that they wait for has not succeeded."""
     keys = sorted(key for key in await reader.flows.held_keys() if key > cursor)
     rows = sorted(await reader.outbox.find_by_keys(keys[:batch_size]), key=lambda row: row.entry.key)
     entries = [(row.entry.key, task) for row, task in zip(rows, await reader.tasks_from_outbox(rows), strict=True)]
@@ -333,7 +351,7 @@ async def _read_held(reader: TaskReader, cursor: str, batch_size: int) -> _Batch
 
 
 async def _read_quarantined(reader: TaskReader, cursor: str, batch_size: int) -> _Batch:
-    """They are sorted by their first failure, because each further try changes the time of the last."""
+    """Read the open entries of the quarantine by their first failure, because each try changes the time of the last."""
     after = _parse_cursor(cursor)
     entries = sorted(
         (
@@ -351,6 +369,7 @@ async def _read_quarantined(reader: TaskReader, cursor: str, batch_size: int) ->
 
 
 async def _read_discarded(reader: TaskReader, cursor: str, batch_size: int, *, only_requested: bool) -> _Batch:
+    """Read the discarded entries of the quarantine. With `only_requested`, only those that wait for a requested retry."""
     rows = await reader.quarantine.list_discarded(_parse_cursor(cursor), batch_size, only_requested=only_requested)
     cursors = [_format_cursor(discarded_at, entry.delivery_id) for discarded_at, entry in rows]
     return _quarantine_batch(

@@ -1,4 +1,9 @@
-"""The queues as the application names them, such as Celery's. Orbit has the kinds of tasks in each from the workers."""
+"""Map tasks to the application's queue names, such as Celery's, and say why a queue's tasks do not start. No I/O.
+
+Orbit keeps all of an application's tasks in one queue of its own, and only knows each task's *kind*: its handler and
+versions. Workers tell Orbit which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that
+for each page or command.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ NO_WORKER: Final = "No worker serves its queue."
 
 
 class TaskKind(NamedTuple):
-    """What a worker asks Orbit for."""
+    """The handler and the versions of a task. A worker asks Orbit for the kinds that it can run."""
 
     handler: str
     handler_version: str
@@ -27,7 +32,7 @@ class TaskKind(NamedTuple):
 
 
 class QueueDirectory:
-    """What Orbit has said about the queues and the workers. No I/O."""
+    """A snapshot of the queue names, their workers, and which of them are paused."""
 
     def __init__(self, worker_list: WorkerList, queue: Queue) -> None:
         self.workers = worker_list.workers
@@ -77,7 +82,7 @@ class QueueDirectory:
         return key_id if workers and not any(key_id in worker.key_ids for worker in workers) else None
 
     def obstacle_for(self, kind: TaskKind, name: str) -> str | None:
-        """Like `obstacle_in`, for the tasks of a kind in the queue with this name."""
+        """Like `obstacle_in`, but also say if no worker of the queue has the encryption key for this kind of task."""
         if (key_id := self.missing_key(kind)) is not None:
             return f"It is encrypted, and no worker of its queue has the key {key_id}."
         return self.obstacle_in(name)

@@ -1,4 +1,9 @@
-"""Gather what the places know of some tasks, with a few statements for all of them."""
+"""Build `Task` objects, the rows that the dashboard and `receiver tasks` show, from Orbit and the receiver's tables.
+
+A caller starts with runs (tasks in Orbit; each retry is a new one), with rows of the outbox (tasks that Orbit does not
+have yet), or with entries of the quarantine (the dead-letter table for results). `TaskReader` fetches what the other
+places know about them, with a few queries for the whole list. `receiver.observe.tasks.state` then decides each state.
+"""
 
 from __future__ import annotations
 
@@ -44,12 +49,12 @@ if TYPE_CHECKING:
 
 QUERY_TIMEOUT_S: Final = 3.0
 SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_TASK_HANDLER)
-"""These run calls of any task, whose name is in a label."""
+"""These handlers run many different tasks, so a task's own name is in a label."""
 RUN_PREFIX: Final = "run:"
 KEY_PREFIX: Final = "key:"
 DELIVERY_PREFIX: Final = "delivery:"
 REF_PREFIXES: Final = (RUN_PREFIX, KEY_PREFIX, DELIVERY_PREFIX)
-"""The beginnings of a task's `ref`."""
+"""A task's `ref` is one of these, followed by Orbit's id of a run, the key of an outbox row, or a delivery's id."""
 
 _REVOCATION_TTL_S: Final = 3 * 3600
 """Celery's default for how long a revoked id stays revoked."""
@@ -82,14 +87,14 @@ class Task:
 
     @property
     def is_internal(self) -> bool:
-        """Whether this run only tells Celery of another task's end, and needs nobody."""
+        """Whether this run is an announcement that has not failed: our own task that tells Celery of another's outcome."""
         run = self.facts.run
         return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
 
 
 @dataclass(frozen=True, slots=True)
 class _Submission:
-    """What was submitted, from whichever place has it."""
+    """What the application has submitted, in one form for Orbit, the outbox and events."""
 
     ref: str
     key: str
@@ -99,6 +104,7 @@ class _Submission:
 
     @property
     def target(self) -> Target:
+        """The id or key by which a revocation would name this task."""
         is_celery = self.kind.payload_version == PAYLOAD_VERSION
         return make_target("id", self.labels.get(ID_LABEL, "")) if is_celery else make_target("key", self.key)
 
@@ -144,7 +150,7 @@ class TaskReader:
         return (await self.search(task_ids=list(task_ids), limit=len(task_ids))).tasks if task_ids else []
 
     async def tasks_by_refs(self, refs: Sequence[str]) -> list[Task]:
-        """Return those of the tasks that still exist. A row of the outbox can have become a run in Orbit since."""
+        """Return the tasks with these refs that still exist. An outbox row can have become a run in Orbit meanwhile."""
         ids, keys, deliveries = (
             [ref.removeprefix(prefix) for ref in refs if ref.startswith(prefix)] for prefix in REF_PREFIXES
         )
@@ -228,14 +234,14 @@ class TaskReader:
         return tasks
 
     def task_from_inbox(self, event: EventSummary) -> Task:
-        """Return a task of which only the inbox still knows."""
+        """Return a task that Orbit has removed, from the event that the inbox has stored for it."""
         submission = _Submission(
             f"{RUN_PREFIX}{event.task_id}", event.key, TaskKind(event.handler, "", ""), event.labels, None
         )
         return self._build_task(submission, TaskFacts(stored=event, now=self.now))
 
     def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
-        # An announcement stands for its task, such as the callback of a chord, and so has that task's queue.
+        # An announcement is shown as the task that it is about, such as a chord's callback, in that task's queue.
         announced_name = submission.call.name if submission.call and submission.kind.handler in ANNOUNCEMENTS else ""
         queue = self.queues.name_of(
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
@@ -297,7 +303,10 @@ class _Event(msgspec.Struct):
 
 
 def _submission_from_event(ref: str, text: str) -> _Submission:
-    """The event of an `exactly_once` task has its payload. An event has no versions, but most tasks have the first."""
+    """Reconstruct a submission from the text of its result event.
+
+    Only the event of an `exactly_once` task has the payload. No event has the versions, but most tasks have "v1".
+    """
     try:
         event = msgspec.json.decode(text, type=EventSummary)
     except (msgspec.MsgspecError, RecursionError):

@@ -1,11 +1,14 @@
-"""The one state of a task, and what a person can do about it. No I/O.
+"""Decide which state the dashboard and the commands show for a task, and which actions it allows. No I/O.
 
-A task can be in several places at once. The first row that applies decides:
+Orbit's own state is not enough, because a task has not ended for its application until its result is stored. The body
+of an `exactly_once` task even runs only then, in the transaction that stores it. So `decide_status` also considers the
+outbox (tasks that Orbit does not have yet), the inbox (stored results), and the quarantine (the dead-letter table for
+results that could not be stored). A task can be in several of these at once. The first row that applies decides:
 
 | the task                                                  | its state                                 |
 | --------------------------------------------------------- | ----------------------------------------- |
 | has a result that cannot be stored                        | failed                                    |
-| has succeeded in Orbit, and its result was given up       | failed, or cancelled if a person did that |
+| has succeeded in Orbit, and its result was given up       | failed, or cancelled if by an operator    |
 | is `exactly_once`, and its body has not committed         | running, waiting or scheduled             |
 | has ended in Orbit with Celery's retry                    | waiting                                   |
 | is in Orbit                                               | Orbit's state                             |
@@ -54,7 +57,7 @@ class DisplayState(StrEnum):
 
 
 class Action(StrEnum):
-    """What a person can do with a task. START lets one run without the tasks that it waits for."""
+    """What an operator can do with a task. START lets it run without the tasks that it waits for."""
 
     RETRY = "retry"
     RESOLVE = "resolve"
@@ -63,7 +66,10 @@ class Action(StrEnum):
 
 
 class Location(StrEnum):
-    """What has decided a task's state. An action must change it there."""
+    """Where a task's state was decided, and so where an action must change it.
+
+    RESULT is the delivery of its result, or that delivery's entry in the quarantine.
+    """
 
     ORBIT = "orbit"
     RESULT = "result"
@@ -91,10 +97,15 @@ _FINAL_CANCELLATIONS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFacts:
-    """What the places know of a task's last run. At least one of the first four is given.
+    """What is known of a task's last run. At least one of the first four fields is set.
 
-    `refusal` is its result in the quarantine, unless that is stored. `is_stored` says that the inbox has the result
-    although Orbit has no acknowledgement. `obstacle` says why no worker takes tasks like this one.
+    run          the task in Orbit, with the delivery of its result
+    unsent       its row in the outbox
+    refusal      its result in the quarantine, unless that is stored by now
+    stored       its last event in the inbox, if Orbit has removed the task
+    flow         its progress, if it waits for other tasks
+    is_stored    whether the inbox has the result although Orbit has no acknowledgement
+    obstacle     why no worker takes tasks like this one
     """
 
     run: FoundTask | None = None
@@ -110,10 +121,10 @@ class TaskFacts:
 
 @dataclass(frozen=True, slots=True)
 class TaskStatus:
-    """A task's state, with a sentence that explains it.
+    """A task's state, with a sentence (`detail`) that explains it.
 
-    Tasks with the same `cause` are counted and repaired together. One that `is_urgent` does not end without a person.
-    `at` is when it has got this state, or when a scheduled one is due.
+    Tasks with the same `cause` are counted and retried together. One that `is_urgent` does not end without an operator.
+    `at` is when it entered this state, or when a scheduled task is due.
     """
 
     state: DisplayState
@@ -139,7 +150,7 @@ def decide_status(facts: TaskFacts) -> TaskStatus:
 
 
 def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
-    """A task has not ended for its application until its result is stored."""
+    """Return the status of a task whose result is not stored, or None if the result does not decide its state."""
     run, refusal = facts.run, facts.refusal
     delivery = run.delivery or None if run else None
     if facts.is_stored or (refusal is None and (delivery is None or delivery.state is DeliveryState.ACKED)):
@@ -176,7 +187,10 @@ def _uncommitted_body_status(delivery: ResultDelivery, at: datetime) -> TaskStat
 
 
 def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskStatus | None:
-    """If the task had not succeeded anyway, its own state says more, and a review must still be decided."""
+    """Return the status of a task whose result was discarded.
+
+    Return None if the task had not succeeded anyway. Its own state then says more, and a review must still be decided.
+    """
     run, refusal = facts.run, facts.refusal
     if run is not None and run.task.state is not TaskState.SUCCEEDED:
         return None
@@ -245,7 +259,7 @@ def _ended_status(task: TaskSummary) -> TaskStatus:
 
 
 def is_replaced(run: FoundTask) -> bool:
-    """Whether another run has taken the place of this one: Celery's retry or replacement, or a person's retry."""
+    """Whether another run has taken the place of this one: Celery's retry or replacement, or an operator's retry."""
     task = run.task
     return run.replaced or task.retried is True or is_continued(task.state, task.error_code or task.cause)
 
@@ -302,7 +316,10 @@ def _outbox_status(unsent: UnsentTask, facts: TaskFacts) -> TaskStatus:
 
 
 def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
-    """A chord that has failed is not urgent, because Celery has told the application."""
+    """Return the status of a task that waits for other tasks.
+
+    A chord that has failed is not urgent, because Celery has told the application.
+    """
     actions = (Action.CANCEL,) if flow.join.is_chord else (Action.START, Action.CANCEL)
     if flow.join.state not in {JoinState.HELD, JoinState.FAILED}:
         return TaskStatus(

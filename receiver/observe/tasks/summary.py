@@ -1,4 +1,9 @@
-"""What needs a person, how the queues stand, and one verdict on all of it, for the first page and `status`."""
+"""Summarise all tasks for the dashboard's overview page and `receiver status`.
+
+`read_summary` groups the failed and stuck tasks by name and cause, and counts the unfinished tasks of each queue. Orbit
+counts the tasks that it has. Those in the outbox, and those whose result is not stored, are read and counted here.
+`decide_verdict` turns the summary and the receiver's problems into one sentence, such as "Everything works".
+"""
 
 from __future__ import annotations
 
@@ -33,9 +38,9 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.reader import TaskReader
 
 MAX_UNFINISHED_READ: Final = 200
+"""Tasks that Orbit cannot count are read one by one. This is the limit for each source of unfinished tasks."""
 MAX_FAILED_READ: Final = 25
-"""Tasks that Orbit cannot count are read one by one: so many of each sort that has not ended, or that has a cause.
-The latter cost more, and the older ones move up as they are repaired."""
+"""The limit for each kind of failed or held tasks. These cost more, and older ones appear as newer ones are fixed."""
 
 _PERMANENT_FAILURES: Final = TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=False)
 _ATTENTION_FILTERS: Final = (
@@ -47,7 +52,7 @@ _ATTENTION_FILTERS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CauseGroup:
-    """The tasks with one name, state and cause. With `is_capped`, there can be more. A `name` can be empty."""
+    """The tasks with one name, state and cause. With `is_capped`, there can be more. `name` is empty if it is unknown."""
 
     state: DisplayState
     name: str
@@ -62,7 +67,10 @@ class CauseGroup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueCounts:
-    """The tasks of a queue that have not ended, apart from those that wait for others. `capped` names counts."""
+    """The unfinished tasks of a queue, apart from those that wait for other tasks.
+
+    `capped` has the states in which there can be more tasks than were counted.
+    """
 
     name: str
     waiting: int = 0
@@ -73,7 +81,11 @@ class QueueCounts:
 
 
 class TasksOverview(NamedTuple):
-    """The groups, the most urgent first, and the queues. `unserved` are those whose tasks wait without a worker."""
+    """The groups of failed and stuck tasks, the most urgent first, and the counts of the queues.
+
+    `unserved` names the queues whose tasks wait without a worker, and `paused` the paused ones. `figures` are Orbit's
+    own counts, with the data for the charts.
+    """
 
     groups: list[CauseGroup]
     queues: list[QueueCounts]
@@ -94,7 +106,7 @@ class VerdictLevel(StrEnum):
 
 
 class Verdict(NamedTuple):
-    """One sentence about everything. `problems` are those that no group of tasks stands for, and the warnings."""
+    """The overall state in one sentence. `problems` are the warnings, and the problems that no group of tasks shows."""
 
     level: VerdictLevel
     sentence: str
@@ -105,7 +117,7 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     """Read the summary. Raises what `TaskReader` raises."""
     figures = await get_task_figures(reader.client)
     failure_pages = [await read_page(reader, task_filter, MAX_FAILED_READ) for task_filter in _ATTENTION_FILTERS]
-    # These lie among any number of results that people have given up, so only the last ones are looked at.
+    # These lie among any number of results that operators have discarded, so only the newest are read.
     failure_pages.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ)
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
@@ -140,7 +152,7 @@ async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
 
 
 async def _read_failing_schedules(reader: TaskReader) -> list[str]:
-    """An application without schedules needs no permission for them."""
+    """Return the names of Orbit's schedules that fail. An application without any needs no permission for them."""
     names, after = [], None
     try:
         while True:
@@ -155,7 +167,7 @@ async def _read_failing_schedules(reader: TaskReader) -> list[str]:
 
 
 async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
-    """Only a task has its name with the letters that Orbit does not allow."""
+    """Restore a name that Orbit has hashed, because it has characters that Orbit does not allow. Only a task has it."""
     if not is_hashed(group.name):
         return group
     page = await read_page(reader, TaskFilter(state=group.state, name=group.name), 1, within_s=0)
@@ -163,7 +175,10 @@ async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
 
 
 def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
-    """Return the queues whose announcements wait for a worker. The figures of the queues leave those out. No I/O."""
+    """Return the queues in which our internal tasks for Celery (announcements) wait without a worker. No I/O.
+
+    The counts of the queues leave those tasks out.
+    """
     names = {
         queues.name_of(TaskKind(kind.handler, kind.handler_version, kind.payload_version))
         for kind in figures.kinds
@@ -178,7 +193,10 @@ def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) 
 
 
 def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
-    """A delayed task counts too, so that a key that was removed too early is missed before it is due. No I/O."""
+    """Return the ids of the encryption keys that waiting tasks need, but their workers lack. No I/O.
+
+    A delayed task counts too, so that a key that was removed too early is noticed before the task is due.
+    """
     kinds = (
         TaskKind(counts.handler, counts.handler_version, counts.payload_version)
         for counts in figures.kinds
@@ -208,7 +226,7 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
 
 
 def groups_from_page(page: TaskPage) -> list[CauseGroup]:
-    """Count the tasks of a page. No I/O."""
+    """Group the tasks of a page by name, cause and urgency. No I/O."""
     groups: dict[tuple[str, str, bool], CauseGroup] = {}
     for task in page.tasks:
         status = task.status
@@ -229,7 +247,7 @@ def groups_from_page(page: TaskPage) -> list[CauseGroup]:
 
 
 def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable[TaskPage]) -> list[QueueCounts]:
-    """Add up Orbit's counts, and the tasks that Orbit has not got yet or takes for ended. No I/O."""
+    """Add up Orbit's counts and the tasks in `pages`, which Orbit does not have yet or regards as ended. No I/O."""
     counts: Counter[tuple[str, DisplayState]] = Counter()
     capped: set[tuple[str, DisplayState]] = set()
     due_times: dict[str, list[datetime]] = {}

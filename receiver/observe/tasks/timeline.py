@@ -1,4 +1,9 @@
-"""A task's runs, its attempts and people's decisions as one sequence. No I/O."""
+"""Build the entries of the "History" table on a task's page in the dashboard. No I/O.
+
+A task has one *run* in Orbit for each retry by Celery or an operator, and a run has an *attempt* for each time that a
+worker took it. The entries come from these, from the audit log of operators' decisions, and from the tries to store the
+result. `receiver.observe.tasks.history` reads all that, and sorts the entries by time.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ _DECISION_TEXTS: Final = {"task.retry": "Retried", "task.cancel": "Told to stop"
 
 
 class TimelineEntry(NamedTuple):
-    """Something that has happened to a task. `who` is a worker or a person, if that is known."""
+    """Something that has happened to a task. `actor` is a worker or an operator, if that is known."""
 
     at: datetime
     description: str
@@ -50,8 +55,8 @@ class TimelineEntry(NamedTuple):
 def orbit_timeline(
     runs: Sequence[TaskSummary], attempts: Sequence[AttemptRecord], audits: Mapping[str, Sequence[AuditEntry]]
 ) -> list[TimelineEntry]:
-    """Return what Orbit knows. `attempts` are those of the last run, and `audits` are by run."""
-    # Where a person has ended a run, that decision stands for its end.
+    """Return the entries for what Orbit knows. `attempts` are those of the last run, and `audits` are by run id."""
+    # If an operator has ended a run, the entry for that decision replaces the one for its outcome.
     ended = [run for run in runs if run.state in OVER and not any(map(_ends_run, audits.get(run.task_id, ())))]
     return [
         *_attempt_entries(attempts, ends_run=bool(runs) and runs[-1] in ended),
@@ -75,13 +80,17 @@ def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: date
 
 
 def _is_operator_decision(entry: AuditEntry) -> bool:
-    """A worker cancels its own run to report Celery's retry or a revocation, which is nobody's decision."""
+    """Whether an audit entry is a retry, cancellation or resolution that somebody has asked for.
+
+    A worker also cancels its own run, to report Celery's retry or a revocation. That does not count.
+    """
     if entry.action == "task.cancel":
         return _ends_run(entry) or "by" in json.loads(bytes(entry.details))
     return entry.action in _DECISION_TEXTS
 
 
 def _ends_run(entry: AuditEntry) -> bool:
+    """Whether an audited action has ended the run at once. A running task is only asked to stop."""
     return entry.action == "task.resolve" or json.loads(bytes(entry.details)).get("state") == "CANCELLED"
 
 
@@ -99,6 +108,7 @@ def _outcome_entry(run: TaskSummary) -> TimelineEntry:
 
 
 def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[TimelineEntry]:
+    """Yield the start and the end of each attempt. With `ends_run`, the last end is left to the run's own entry."""
     for attempt in attempts:
         if attempt.started_at:
             yield TimelineEntry(_parse_time(attempt.started_at), "Taken by a worker", "", attempt.worker or "")
