@@ -87,11 +87,9 @@ class DeliveryHandler:
 
         Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
         """
-        started_at, spans, clock_offset_s = (
-            time.monotonic(),
-            self._start_spans(deliveries),
-            lease_clock.from_monotonic(0.0),
-        )
+        started_at = time.monotonic()
+        spans = self._start_spans(deliveries)
+        clock_offset_s = lease_clock.from_monotonic(0.0)  # the queue's deadlines are times of the lease clock
         last_applied_at = self._tally.last_applied_at
         undecided = {
             position: Entry(
@@ -109,10 +107,10 @@ class DeliveryHandler:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
                     decided = [deliveries[entry.position] for entry in entries]
-                    for decided_entry in entries:
-                        del undecided[decided_entry.position]
+                    for entry in entries:
+                        del undecided[entry.position]
                         if spans:
-                            _end_spans(*spans[decided_entry.position], decision)
+                            _end_spans(*spans[entry.position], decision)
                     if isinstance(decision, Acknowledge):
                         report_stored(self._tally, decision, entries, started_at)
                         end(decided, None)
@@ -131,9 +129,9 @@ class DeliveryHandler:
                         # A worker can die after an `exactly_once` task has given up, and before it has told Orbit.
                         # No operator would finish that discard, so it is done here.
                         given_up += [
-                            decided_entry.delivery_id
-                            for decided_entry in decided
-                            if handed_back_versions(decided_entry.event) in CELERY_BODIES
+                            delivery.delivery_id
+                            for delivery in decided
+                            if handed_back_versions(delivery.event) in CELERY_BODIES
                         ]
                     end(decided, _exception_for_sdk(decision))
             await self._own_retries.discard(given_up)
@@ -198,13 +196,8 @@ class DeliveryHandler:
         is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
         # An unknown type is normal during a deploy. If it lasts, `status` and the alerts report it from the quarantine.
         is_unknown_type = isinstance(error, HandlerFailed) and error.unknown_type
-        _count_and_log(
-            self._tally,
-            decision.outcome,
-            [entry],
-            level="debug" if is_repeat else "warning" if is_unknown_type else None,
-            **fields,
-        )
+        level = "warning" if is_unknown_type else None
+        _count_and_log(self._tally, decision.outcome, [entry], level="debug" if is_repeat else level, **fields)
         self._keep(delivery_id, entry.event, decision.outcome, error)
 
     def _is_outage_already_logged(self, outcome: Outcome) -> bool:
@@ -317,7 +310,8 @@ def _count_and_log(
     outcome_name = str(outcome)
     if level is None:
         is_transient = outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE}
-        level = "info" if outcome.acknowledged else "warning" if is_transient else "error"
+        failure_level = "warning" if is_transient else "error"
+        level = "info" if outcome.acknowledged else failure_level
     rows = [
         {
             "outcome": outcome_name,

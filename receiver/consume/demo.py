@@ -171,7 +171,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        """Check the task's view, the row with its latest state. Return that state, and how many events have changed it."""
+        """Check the task's view, the row with its latest state. Return the state and its count of applied events."""
         view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_TIMEOUT_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")

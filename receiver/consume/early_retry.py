@@ -134,12 +134,11 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the probing loop reports permanent errors
-                open_ids = (
-                    set()
-                    if self._queue.health.outage
-                    else await if_migrated(self._quarantine.open_delivery_ids()) or set()
-                )
-                seen = open_ids - await self._take_over(open_ids - seen)
+                open_ids: set[str] = set()
+                if not self._queue.health.outage:
+                    open_ids = await if_migrated(self._quarantine.open_delivery_ids()) or set()
+                undecided = await self._take_over(open_ids - seen)
+                seen = open_ids - undecided
 
     async def _take_over(self, delivery_ids: set[str]) -> set[str]:
         """Store those of these quarantined events that were refused for a type that this process knows.
@@ -160,15 +159,12 @@ class EarlyRetry:
         if await self._is_paused():
             return set(delivery_by_event.values())
         discarded = await discarded_in_orbit(self._client, self._subscription_id, delivery_by_event.values())
-        event_ids, undecided = (
-            [event_id for event_id in delivery_by_event if delivery_by_event[event_id] not in discarded],
-            set(),
-        )
+        event_ids = [event_id for event_id, delivery_id in delivery_by_event.items() if delivery_id not in discarded]
+        undecided = set()
         for start in range(0, len(event_ids), TAKE_OVER_BATCH_SIZE):
             events = fetch_events(self._client, self._subscription_id, event_ids[start : start + TAKE_OVER_BATCH_SIZE])
-            for event_id, decision in (
-                await self._try_to_store([event async for event in events if self._queue.knows_task_type(event)])
-            ).items():
+            known = [event async for event in events if self._queue.knows_task_type(event)]
+            for event_id, decision in (await self._try_to_store(known)).items():
                 if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
                     undecided.add(delivery_by_event[event_id])
         return undecided
@@ -246,7 +242,8 @@ class EarlyRetry:
             elif await self._is_paused():
                 return
             elif (row := await self._quarantine.read(delivery_id)) is not None:
-                entry, event = row[0], _parse_event(row[1])
+                entry, text = row
+                event = _parse_event(text)
                 if not self._has_function(entry, event):
                     for_others.add(delivery_id)
                 elif await self._quarantine.take_request(delivery_id, REQUEST_LEASE_S, self._admission.check):

@@ -307,7 +307,7 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
 
 
 def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPressure | None:
-    """Make an App's worker in this process slow down while too many `exactly_once` tasks wait for a transaction here."""
+    """Make an App's worker in this process slow down while too many `exactly_once` tasks wait to run here."""
     if not isinstance(handler, App) or not handler.has_bodies:
         return None
     gate = gate_of(handler)

@@ -55,10 +55,9 @@ async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence
     Raises OrbitError and DatabaseError. `changed` then has the tasks that are known to have changed before the error.
     """
     allowed = [task for task in tasks if decision.action in task.status.actions]
-    in_orbit, with_result, in_outbox = (
-        [task for task in allowed if task.status.place is place]
-        for place in (Location.ORBIT, Location.RESULT, Location.OUTBOX)
-    )
+    in_orbit = [task for task in allowed if task.status.place is Location.ORBIT]
+    with_result = [task for task in allowed if task.status.place is Location.RESULT]
+    in_outbox = [task for task in allowed if task.status.place is Location.OUTBOX]
     await _change_runs(reader, decision, in_orbit, changed)
     changed += await _change_results(reader, decision.action, with_result)
     changed += await _change_outbox_rows(reader, decision.action, in_outbox)
@@ -134,15 +133,18 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
     """
     queue_id = reader.settings.credentials.queue_id
     entries = {task.ref: task.facts.unsent.entry for task in tasks if task.facts.unsent}
-    waiting, refused, blocked = (
-        [task for task in tasks if entries[task.ref].state == state]
-        for state in (RowState.WAITING, RowState.REFUSED, RowState.BLOCKED)
-    )
+    waiting = [task for task in tasks if entries[task.ref].state == RowState.WAITING]
+    refused = [task for task in tasks if entries[task.ref].state == RowState.REFUSED]
+    blocked = [task for task in tasks if entries[task.ref].state == RowState.BLOCKED]
     await _revoke(reader, waiting)
     outbox = Outbox(reader.lanes, queue_id)
-    await (outbox.retry if action is Action.RETRY else outbox.discard)([entries[task.ref] for task in refused])
-    end_waiting = repairs.start if action is Action.START else repairs.discard
-    released = [task for task in blocked if task.facts.flow and await end_waiting(reader.lanes, task.facts.flow.join)]
+    change_refused = outbox.retry if action is Action.RETRY else outbox.discard
+    await change_refused([entries[task.ref] for task in refused])
+    change_blocked = repairs.start if action is Action.START else repairs.discard
+    released = [
+        task for task in blocked if task.facts.flow and await change_blocked(reader.lanes, task.facts.flow.join)
+    ]
+    # Other tasks may be waiting for the changed ones.
     await repairs.check_soon(reader.lanes, [entries[task.ref].key for task in (*refused, *released)], queue_id)
     return [*waiting, *refused, *released]
 

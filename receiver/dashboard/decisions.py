@@ -96,18 +96,28 @@ async def _confirmation_page(
     conditions = pick_conditions(fields)
     if refs:
         selected, is_complete = await reader.tasks_by_refs(refs), True
-        hidden_fields = {task.ref: task.status.state.value for task in selected if action in task.status.actions}
+        selection = {task.ref: task.status.state.value for task in selected if action in task.status.actions}
     else:
         task_filter = parse_filter(fields, reader.now)
         task_filter = replace(task_filter, until=min(task_filter.until or reader.now, reader.now))
         selected, is_complete = await _collect_tasks(reader, task_filter)
-        # As times, so that the list means the same tasks however long the change takes.
+        # Absolute times, so that the filter selects the same tasks however long the change takes.
         times = {
             "first": task_filter.since and format_time(task_filter.since),
             "last": format_time(task_filter.until or reader.now),
         }
-        hidden_fields = {"all": "on", **{name: at for name, at in times.items() if at}}
+        selection = {"all": "on", **{name: at for name, at in times.items() if at}}
     tasks = [task for task in selected if action in task.status.actions]
+    # `back` names the page to return to. `of` is the task whose page that is, if the button was for one of its members.
+    hidden_fields = {
+        **conditions,
+        **selection,
+        "do": action,
+        "back": fields.get("back", ""),
+        "of": fields.get("of", ""),
+    }
+    if is_complete:
+        hidden_fields["total"] = str(len(tasks))
     values = {
         "action": action,
         "form_error": form_error,
@@ -119,14 +129,7 @@ async def _confirmation_page(
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
         "tasks": sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN],
         "conditions": {} if refs else conditions,
-        "hidden_fields": {
-            **conditions,
-            **hidden_fields,
-            "do": action,
-            "back": fields.get("back", ""),
-            "of": fields.get("of", ""),
-        }
-        | ({"total": str(len(tasks))} if is_complete else {}),
+        "hidden_fields": hidden_fields,
         "back": _back_link(fields, refs),
     }
     return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if form_error else HTTPStatus.OK)

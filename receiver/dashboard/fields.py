@@ -37,7 +37,7 @@ def pick_conditions(fields: Mapping[str, str]) -> dict[str, str]:
 
 def parse_filter(fields: Mapping[str, str], now: datetime) -> TaskFilter:
     """Return the filter that the fields describe. Raises InvalidValue."""
-    since, until = fields.get("since"), fields.get("until")
+    until = fields.get("until")
     return TaskFilter(
         state=parse_choice(fields, "state", DisplayState),
         place=parse_choice(fields, "place", Location),
@@ -45,9 +45,15 @@ def parse_filter(fields: Mapping[str, str], now: datetime) -> TaskFilter:
         queue=parse_text(fields, "queue"),
         cause=parse_text(fields, "cause"),
         flows={"only": True, "no": False}.get(fields.get("flows", "")),
-        since=now - TIME_WINDOWS[since] if since in TIME_WINDOWS else parse_time(since, "since") if since else None,
+        since=_parse_since(fields.get("since"), now),
         until=parse_time(until, "until") if until else None,
     )
+
+
+def _parse_since(text: str | None, now: datetime) -> datetime | None:
+    if not text:
+        return None
+    return now - TIME_WINDOWS[text] if text in TIME_WINDOWS else parse_time(text, "since")
 
 
 def parse_choice(fields: Mapping[str, str], name: str, choices: type[E]) -> E | None:
@@ -87,8 +93,11 @@ def format_cursors(cursors: Cursors) -> str:
 
 def link(page: str, *field_sets: Mapping[str, object], **extra_fields: object) -> str:
     """Return a relative link. Empty fields are left out."""
-    merged = {name: value for field_set in (*field_sets, extra_fields) for name, value in field_set.items()}
+    merged: dict[str, object] = {}
+    for field_set in (*field_sets, extra_fields):
+        merged.update(field_set)
     fields = {
         name: format_time(value) if isinstance(value, datetime) else value for name, value in merged.items() if value
     }
-    return f"{page or './'}?{urlencode(fields, errors='backslashreplace')}" if fields else page or "./"
+    path = page or "./"
+    return f"{path}?{urlencode(fields, errors='backslashreplace')}" if fields else path

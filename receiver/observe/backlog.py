@@ -94,6 +94,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
             discarded = await quarantine.discarded_among(
                 [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]
             )
+
     given_up = Counter(delivery_cause(delivery, discarded) for delivery in expired)
     failed_groups = [group for group in failures.causes if group.cause != RETRYING] if failures else []
     failing = given_up + Counter({group.cause: group.waiting for group in failed_groups})
@@ -101,7 +102,12 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         if delivery.event_id in discarded:
             failing.subtract([delivery.cause] if delivery.cause and delivery.cause != RETRYING else [])
             failing[DISCARDED] += 1
-    uncounted = "Orbit has stopped counting" if failures and failures.capped else None
+
+    uncounted = None
+    if not failures:
+        uncounted = "Orbit's node is too old to count failing results"
+    elif failures.capped:
+        uncounted = "Orbit has stopped counting"
     return Backlog(
         enabled=subscription.enabled,
         window=subscription.window,
@@ -114,9 +120,9 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
             for delivery in waiting
             if delivery.attempts >= REPORTED_ATTEMPTS and not delivery_cause(delivery, discarded)
         ],
-        failing=+failing,
+        failing=+failing,  # without the causes whose count has dropped to zero
         given_up=given_up,
-        uncounted=uncounted if failures else "Orbit's node is too old to count failing results",
+        uncounted=uncounted,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
     )
 

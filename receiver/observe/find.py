@@ -51,7 +51,7 @@ class FailedResult(NamedTuple):
 
     @property
     def waits_for_retry(self) -> bool:
-        """Whether its function has asked for a retry, as an `exactly_once` task can. That does not count as a failure."""
+        """Whether its function has asked for a retry, as an `exactly_once` task can. That is not a failure."""
         return self.cause == RETRYING
 
 
@@ -127,20 +127,20 @@ async def find_failed_results(
 
     Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
-    if not (failures := await none_if_unsupported(client.list_failures(subscription_id))) or not failures.causes:
+    failures = await none_if_unsupported(client.list_failures(subscription_id))
+    if not failures or not failures.causes:
         return []
-    unfinished: set[str] = set()
-    for task in [task_id] if task_id else [task.task_id for task in (await client.find_tasks(key or "")).tasks]:
-        for source in (ReplaySource.SUBSCRIBED, ReplaySource.ACKNOWLEDGED):  # the second list is a part of the first
-            page = await client.list_replay(subscription_id, source=source, task_id=task)
-            unfinished ^= {entry.event_id for entry in page.entries}
-    tried = (
-        {delivery.event_id: delivery for delivery in await list_tried_deliveries(client, subscription_id)}
-        if unfinished
-        else {}
-    )
+    task_ids = [task_id] if task_id else [task.task_id for task in (await client.find_tasks(key or "")).tasks]
+    unacknowledged: set[str] = set()
+    for searched_id in task_ids:
+        # The acknowledged events are a subset of the subscribed ones, so the symmetric difference leaves the others.
+        for source in (ReplaySource.SUBSCRIBED, ReplaySource.ACKNOWLEDGED):
+            page = await client.list_replay(subscription_id, source=source, task_id=searched_id)
+            unacknowledged ^= {entry.event_id for entry in page.entries}
+    deliveries = await list_tried_deliveries(client, subscription_id) if unacknowledged else []
+    tried = {delivery.event_id: delivery for delivery in deliveries}
     return [
         FailedResult(tried[event.event_id].delivery_id, event.task_id, event.key, event.handler, cause)
-        async for event in fetch_events(client, subscription_id, sorted(unfinished & tried.keys()))
+        async for event in fetch_events(client, subscription_id, sorted(unacknowledged & tried.keys()))
         if (cause := tried[event.event_id].cause)
     ]

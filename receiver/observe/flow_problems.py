@@ -116,9 +116,9 @@ def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
     return Problem(
         source="outbox",
         title="A chord's callback is lost" if len(chords) == 1 else f"The callbacks of {len(chords):,} chords are lost",
-        advice=f"Members of these groups have ended, but the database does not have their chords: {', '.join(descriptions)}"
-        f"{more}. A restore has lost them, or they were sent with another result backend. `orbit task show ID` shows a"
-        " member. If a callback is still needed, send it yourself. Then run:",
+        advice=f"Members of these groups have ended, but the database does not have their chords:"
+        f" {', '.join(descriptions)}{more}. A restore has lost them, or they were sent with another result backend."
+        " `orbit task show ID` shows a member. If a callback is still needed, send it yourself. Then run:",
         command="receiver dismiss",
         section="ReceiverFlowHeld",
         urgent=True,
@@ -128,8 +128,8 @@ def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
 def describe_failed_chords(flows: FlowOverview) -> list[str]:
     """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
     notes = [
-        f"The chord {chord.chord} has failed, because {describe_blocking_members(chord)}. Its callback {chord.name} ({chord.callback_id}) runs"
-        f" when all members have succeeded. {_advise_on_chord(chord)}"
+        f"The chord {chord.chord} has failed, because {describe_blocking_members(chord)}."
+        f" Its callback {chord.name} ({chord.callback_id}) runs when all members have succeeded. {_advise_on_chord(chord)}"
         for chord in flows.failed[:MAX_NAMED]
     ]
     if more := _format_unlisted_count(flows.failed):
@@ -146,8 +146,8 @@ def _advise_on_chord(chord: Flow) -> str:
     advice = []
     if discarded_ids := [member.task_id or member.id for member in chord.held_by if member.state == "DISCARDED"]:
         advice.append(
-            f"To repeat the exactly_once body of {', '.join(discarded_ids)}, find its delivery with `receiver quarantine list"
-            " --all`, and run `receiver quarantine retry DELIVERY_ID --include-discarded`."
+            f"To repeat the exactly_once body of {', '.join(discarded_ids)}, find its delivery with"
+            " `receiver quarantine list --all`, and run `receiver quarantine retry DELIVERY_ID --include-discarded`."
         )
     if other_ids := [member.task_id or member.id for member in chord.held_by if member.state != "DISCARDED"]:
         advice.append(f"To repair it, run: orbit task retry {shell_arguments(*other_ids)}")
@@ -174,12 +174,13 @@ def describe_completed_members(flow: Flow) -> str:
 
 def describe_progress(flow: Flow) -> str:
     """Say in one line how far a flow has come. Members are named if they were read."""
-    join, parts = flow.join, [describe_completed_members(flow)]
+    parts = [describe_completed_members(flow)]
     if flow.held_by and flow.state != "lost":
         parts.append(describe_blocking_members(flow))
     if flow.pending:
         parts.append(f"among those to come: {', '.join(member.id for member in flow.pending)}")
-    subject = f"the chord {flow.chord}" if flow.chord else "a chord" if join.is_chord else "it"
+    unnamed_subject = "a chord" if flow.join.is_chord else "it"
+    subject = f"the chord {flow.chord}" if flow.chord else unnamed_subject
     callback = f" with the callback {flow.name} ({flow.callback_id})" if flow.callback_id else ""
     state = "has failed" if flow.state == "failed" else f"is {flow.state}"
     return f"{subject}{callback} {state}: {'; '.join(parts)}"

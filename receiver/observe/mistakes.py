@@ -149,7 +149,7 @@ async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> lis
 
 
 async def dismiss(lane: Lane, settings: ConsumeSettings) -> list[RecordedMistake]:
-    """Forget the mistakes that `read_mistakes` returns, and return them. Raises DatabaseError. Safe to cancel and repeat."""
+    """Dismiss and return the mistakes that `read_mistakes` finds. Raises DatabaseError. Safe to cancel and repeat."""
     if mistakes := await read_mistakes(lane, settings):
         await lane.run(
             partial(_write_mistakes, settings.scope, {recorded.mistake: "" for recorded in mistakes}),

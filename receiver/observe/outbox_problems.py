@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as runtime_advice
-from receiver.records.outbox.rows import MAX_ROWS as COUNTED
+from receiver.records.outbox.rows import MAX_ROWS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,7 +27,7 @@ _ANNOUNCEMENT_HINT: Final = (
 
 
 def _format_task_count(count: int) -> str:
-    return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
+    return "1 task" if count == 1 else f"{'At least ' if count >= MAX_ROWS else ''}{count:,} tasks"
 
 
 def _format_task_names(tasks: TaskList) -> str:
@@ -40,9 +40,10 @@ def lost_tasks_problem(tasks: TaskList) -> Problem:
     return Problem(
         source="outbox",
         title=f"Submitted tasks are missing in Orbit: at least {len(tasks.keys):,}",
-        advice=f"Orbit has confirmed these, and they have no stored result: {_format_task_names(tasks)}. Its database went back to"
-        " an earlier state, so follow the steps for that in docs/separate.md. `receiver verify --platform` names all"
-        " such tasks. One that a worker had already begun runs a second time when you send them again with:",
+        advice=f"Orbit has confirmed these, and they have no stored result: {_format_task_names(tasks)}."
+        " Its database went back to an earlier state, so follow the steps for that in docs/separate.md."
+        " `receiver verify --platform` names all such tasks. One that a worker had already begun runs a second time"
+        " when you send them again with:",
         command="receiver outbox resubmit",
         urgent=True,
     )
@@ -60,10 +61,11 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
             urgent=True,
         )
     if outbox.held.keys:
+        count, names = _format_task_count(len(outbox.held.keys)).lower(), _format_task_names(outbox.held)
         yield Problem(
             source="outbox",
-            title=f"A replay has made {_format_task_count(len(outbox.held.keys)).lower()} that Orbit is not known to have",
-            advice=f"These wait for you: {_format_task_names(outbox.held)}. Either the same work has run under another key, because"
+            title=f"A replay has made {count} that Orbit is not known to have",
+            advice=f"These wait for you: {names}. Either the same work has run under another key, because"
             " the results first committed in another order. Then give it up with `receiver outbox discard KEY`. Or the"
             " restore has lost the task before it was sent, and it must still run."
             f"{_ANNOUNCEMENT_HINT if any('celery.announce' in name for name in outbox.held.named) else ''}"
@@ -73,10 +75,11 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
             urgent=True,
         )
     if outbox.changed.keys:
+        count, names = _format_task_count(len(outbox.changed.keys)).lower(), _format_task_names(outbox.changed)
         yield Problem(
             source="outbox",
-            title=f"A replay has given {_format_task_count(len(outbox.changed.keys)).lower()} other arguments than Orbit has",
-            advice=f"These do not run again: {_format_task_names(outbox.changed)}. Their results, and the later steps of a chain,"
+            title=f"A replay has given {count} other arguments than Orbit has",
+            advice=f"These do not run again: {names}. Their results, and the later steps of a chain,"
             " are for the first arguments. If those have AUTO_INCREMENT numbers, they may now mean other rows."
             " `receiver status --json` has the keys, and `orbit task show --key KEY` the first arguments. When you have"
             " checked your rows, run:",

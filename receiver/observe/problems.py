@@ -109,90 +109,104 @@ def find_problems(
     lost_tasks    tasks that were submitted, but that Orbit does not have
     beat          the lease by which the workers with `--beat` elect a leader
     """
-    problems = [*[_PAUSED] * paused, *_readiness_problems(checks, database), *map(_mistake_problem, mistakes)]
+    problems = [_PAUSED] if paused else []
+    problems += _readiness_problems(checks, database)
+    problems += [_mistake_problem(mistake) for mistake in mistakes]
     problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
+
     failing = {} if isinstance(backlog, str) else backlog.failing
     handler_failure = checks.get("handler")
     # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
-    if handler_failure and not paused and not any(map(_is_handler_failure, failing)):
-        problems.append(
-            Problem(
-                source="receiver: handler",
-                title=_HANDLER_KEEPS_FAILING,
-                advice=f"{_as_sentence(handler_failure)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
-                section="ReceiverRefusesEvents",
-                urgent=True,
-                link="#refused",
-                tasks="result",
-            )
-        )
-    # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
+    if handler_failure and not paused and not any(_is_handler_failure(cause) for cause in failing):
+        problems.append(_handler_problem(handler_failure))
+    # These quarantined events are not among Orbit's failed deliveries. Orbit has no cause for what a replay has
+    # refused, or for anything if Orbit or a receiver is of an older release.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
     if doubt_s > MAX_UNCONFIRMED_S:
-        problems.append(
-            Problem(
-                title=f"For {span(doubt_s)}, it is not known whether an event is stored",
-                advice="A COMMIT got no answer, and the event has not come again since. Do not change any rows: the"
-                " next delivery finds out.",
-                section="ReceiverCommitsUnconfirmed",
-            )
-        )
-    if missing and not paused:  # its advice would come too early
-        problems.append(
-            Problem(
-                source="database",
-                title=f"Acknowledged events are missing: at least {missing:,}",
-                advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
-                " because it is called again, and that no backup is still being loaded."
-                f"{_REFUSED_IN_REPLAY_ADVICE if refused > 0 else ''} Then run:",
-                command="receiver replay --missing",
-                section="ReceiverEventsMissing",
-                urgent=True,
-            )
-        )
+        problems.append(_unconfirmed_commit_problem(doubt_s))
+    if missing and not paused:  # during a restore, the advice to replay would come too early
+        problems.append(_missing_events_problem(missing, has_refused=refused > 0))
     if refused > 0 and not handler_failure and not paused:
         uncounted = None if isinstance(backlog, str) else backlog.uncounted
         problems.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
     if gone:
-        problems.append(
-            Problem(
-                source="database",
-                title=f"Acknowledged events are lost, and cannot be replayed: at least {gone:,}",
-                advice="The database went back to before events that Orbit no longer has. So it is not known how many"
-                " are lost, and only a newer backup has them. To accept the loss, run:",
-                command="receiver dismiss",
-                section="ReceiverEventsMissing",
-                urgent=True,
-            )
-        )
+        problems.append(_lost_events_problem(gone))
     if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
         problems.append(lost_tasks_problem(lost_tasks))
     if flows is not None and not paused:
-        # A replay may still bring back a chord.
+        # While events are missing, a replay may still bring back a lost chord.
         problems += flow_problems(flows._replace(lost=()) if missing else flows, late_s=MAX_UNSENT_S)
-    if not paused:  # the lease is that of the backup
+    if not paused:  # during a restore, the lease is that of the backup
         problems += beat_problems(beat)
+
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
-            problems.append(
-                Problem(
-                    source="Orbit",
-                    title="Orbit does not say what is waiting",
-                    advice=f"{_as_sentence(backlog)} So it is not known how many events wait.",
-                )
-            )
+            problems.append(_unknown_backlog_problem(backlog))
     else:
-        unready = any(text for name, text in checks.items() if name != "worker")
-        explained = paused or bool(database) or unready or backlog.stopped
-        causes = [] if paused else backlog.failing.most_common()
-        problems += (
-            _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure))
-            for cause, _ in causes
-        )
+        causes = [] if paused else [cause for cause, _count in backlog.failing.most_common()]
+        problems += [
+            _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure)) for cause in causes
+        ]
+        is_unready = any(text for name, text in checks.items() if name != "worker")
+        is_explained = paused or bool(database) or is_unready or backlog.stopped
         problems += _waiting_deliveries_problems(
-            backlog, subscription_id, max(refused, 0), is_explained=explained, storing=storing
+            backlog, subscription_id, max(refused, 0), is_explained=is_explained, storing=storing
         )
     return sorted(problems, key=lambda problem: not problem.urgent)
+
+
+def _handler_problem(failure: str) -> Problem:
+    return Problem(
+        source="receiver: handler",
+        title=_HANDLER_KEEPS_FAILING,
+        advice=f"{_as_sentence(failure)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
+        section="ReceiverRefusesEvents",
+        urgent=True,
+        link="#refused",
+        tasks="result",
+    )
+
+
+def _unconfirmed_commit_problem(age_s: float) -> Problem:
+    return Problem(
+        title=f"For {span(age_s)}, it is not known whether an event is stored",
+        advice="A COMMIT got no answer, and the event has not come again since. Do not change any rows: the"
+        " next delivery finds out.",
+        section="ReceiverCommitsUnconfirmed",
+    )
+
+
+def _missing_events_problem(count: int, *, has_refused: bool) -> Problem:
+    return Problem(
+        source="database",
+        title=f"Acknowledged events are missing: at least {count:,}",
+        advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
+        " because it is called again, and that no backup is still being loaded."
+        f"{_REFUSED_IN_REPLAY_ADVICE if has_refused else ''} Then run:",
+        command="receiver replay --missing",
+        section="ReceiverEventsMissing",
+        urgent=True,
+    )
+
+
+def _lost_events_problem(count: int) -> Problem:
+    return Problem(
+        source="database",
+        title=f"Acknowledged events are lost, and cannot be replayed: at least {count:,}",
+        advice="The database went back to before events that Orbit no longer has. So it is not known how many"
+        " are lost, and only a newer backup has them. To accept the loss, run:",
+        command="receiver dismiss",
+        section="ReceiverEventsMissing",
+        urgent=True,
+    )
+
+
+def _unknown_backlog_problem(reason: str) -> Problem:
+    return Problem(
+        source="Orbit",
+        title="Orbit does not say what is waiting",
+        advice=f"{_as_sentence(reason)} So it is not known how many events wait.",
+    )
 
 
 def _readiness_problems(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
@@ -202,8 +216,8 @@ def _readiness_problems(checks: Mapping[str, str | None], database: str | None) 
         yield Problem(
             source="database",
             title="The database does not answer",
-            advice=f"{_as_sentence(failed['database'])} Repair the database. Then the receiver continues by itself, within"
-            " 30 s, unless it has paused for a restore. Until then Orbit keeps the events.",
+            advice=f"{_as_sentence(failed['database'])} Repair the database. Then the receiver continues by itself,"
+            " within 30 s, unless it has paused for a restore. Until then Orbit keeps the events.",
             section="ReceiverCannotStore",
             urgent=True,
         )
@@ -296,19 +310,15 @@ def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_k
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {lead_in}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
-        fix = f"`receiver quarantine list` has the details. {_FIX_HANDLER_ADVICE if _is_handler_failure(cause) else 'Remove the cause.'}"
-        if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
-            fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
-        if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
-            fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
-        if cause.startswith(_SLOW_BODY_CAUSES):
-            fix += _SLOW_BODY_ADVICE
-        advice = (
-            f"{_HANDLER_KEEPS_FAILING}. {fix} {lead_in}"
-            if handler_keeps_failing and _is_handler_failure(cause)
-            else f"{fix} {lead_in}"
-        )
+        advice = f"{_advise_on_cause(cause)} {lead_in}"
+        if handler_keeps_failing and _is_handler_failure(cause):
+            advice = f"{_HANDLER_KEEPS_FAILING}. {advice}"
     window_note = _WINDOW_FULL if expired and backlog.stopped else ""
+    # The dashboard leaves out a problem with `tasks`, and lists those tasks with a retry button instead. So `tasks` is
+    # only set if the advice asks for nothing more than that.
+    needs_more_than_retry = (
+        bool(window_note) or cause is None or cause == DISCARDED or cause.startswith(_SLOW_BODY_CAUSES)
+    )
     return Problem(
         source="Orbit",
         title=title,
@@ -317,11 +327,21 @@ def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_k
         section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
         urgent=cause != DISCARDED or bool(window_note),
         link=None if cause in {None, DISCARDED} else "#refused",
-        # The advice for these has more than a retry can do.
-        tasks=None
-        if window_note or cause in {None, DISCARDED} or (cause or "").startswith(_SLOW_BODY_CAUSES)
-        else "result",
+        tasks=None if needs_more_than_retry else "result",
     )
+
+
+def _advise_on_cause(cause: str) -> str:
+    """Say how to fix the cause of failed deliveries."""
+    general_fix = _FIX_HANDLER_ADVICE if _is_handler_failure(cause) else "Remove the cause."
+    fix = f"`receiver quarantine list` has the details. {general_fix}"
+    if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
+        fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
+    if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
+        fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
+    if cause.startswith(_SLOW_BODY_CAUSES):
+        fix += _SLOW_BODY_ADVICE
+    return fix
 
 
 def _is_handler_failure(cause: str | None) -> bool:

@@ -86,11 +86,13 @@ class Survey(NamedTuple):
     @property
     def all_problems(self) -> list[Problem]:
         """Everything for which `status` exits with 1."""
-        unanswered = [
-            Problem(source=source, title=f"A check got no answer: {source}", advice=reason)
-            for source, _, reason in (message.partition(": ") for message in self.unanswered)
-        ]
-        return [*self.problems, *unanswered, *([NO_QUARANTINE] if self.fields.get("quarantined", 0) is None else [])]
+        problems = list(self.problems)
+        for message in self.unanswered:
+            source, _, reason = message.partition(": ")
+            problems.append(Problem(source=source, title=f"A check got no answer: {source}", advice=reason))
+        if self.fields.get("quarantined", 0) is None:  # the quarantine's table cannot be used
+            problems.append(NO_QUARANTINE)
+        return problems
 
 
 class Symptoms(TypedDict):
@@ -136,6 +138,8 @@ async def run_survey(
         result_or_reason(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
         result_or_reason(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
+
+    # Compare the database with Orbit, if both have answered.
     loss: dict[str, Any] | str = {}
     coverage: dict[str, Any] = {}
     lost: RecentLostTasks | str = RecentLostTasks()
@@ -154,12 +158,14 @@ async def run_survey(
             lost = await result_or_reason(
                 _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
             )
-    fields = {
-        name: section[name] for section in (instance, database, loss) if isinstance(section, dict) for name in section
-    }
+
+    fields: dict[str, Any] = {}
+    for section in (instance, database, loss):
+        if isinstance(section, dict):
+            fields |= section
     checks = fields.pop(CHECKS_KEY, {})
     if isinstance(backlog, str):
-        checks["orbit"] = None  # our own answer has the reason
+        checks["orbit"] = None  # our own query has failed too, and is reported with its reason
     else:
         fields |= _backlog_fields(backlog, fields.get("quarantined") or 0)
     symptoms = fields.pop(SYMPTOMS_KEY, {})
@@ -180,23 +186,12 @@ async def run_survey(
         unanswered.append(f"missing events: {fields['missing_unknown']}")
     fields |= coverage
     if (outbox := symptoms.get("outbox")) is not None:
-        behind_s = round(outbox.behind_s, 1)
-        fields |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
-        fields |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
-        if not isinstance(lost, str):
-            fields |= _non_empty_fields(
-                outbox_lost_at_least=len(lost.tasks.keys),
-                outbox_not_compared_until=lost.since and format_time(lost.since),
-                outbox_lost_unknown=lost.unfinished and as_typed(lost.unfinished),
-            )
+        fields |= _outbox_fields(outbox, lost)
     if (flows := symptoms.get("flows")) is not None:
-        fields["flows_waiting"] = flows.waiting
-        fields |= _non_empty_fields(
-            flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
-            notes=[as_typed(note) for note in describe_failed_chords(flows)],
-        )
+        fields |= _flow_fields(flows)
     surveyed = Survey(fields, problems, unanswered)
-    # After a restore, the repair can bring back the tasks of a flow, so nobody should be advised to give that up.
+
+    # After a restore, the recovery can bring back a flow's tasks, so nobody should be advised to give up the flow.
     needs_recovery = symptoms.get("paused") or fields.get("missing_at_least") or fields.get("outbox_lost_at_least")
     if outbox is None or isinstance(backlog, str) or needs_recovery:
         return surveyed
@@ -237,6 +232,29 @@ def _describe_unanswered(answers: dict[str, object]) -> list[str]:
 
 def _non_empty_fields(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
+
+
+def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | str) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "outbox_waiting": outbox.waiting,
+        "outbox_refused": outbox.refused,
+        "outbox_behind_s": round(outbox.behind_s, 1),
+    }
+    fields |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
+    if not isinstance(lost, str):
+        fields |= _non_empty_fields(
+            outbox_lost_at_least=len(lost.tasks.keys),
+            outbox_not_compared_until=lost.since and format_time(lost.since),
+            outbox_lost_unknown=lost.unfinished and as_typed(lost.unfinished),
+        )
+    return fields
+
+
+def _flow_fields(flows: FlowOverview) -> dict[str, Any]:
+    return {"flows_waiting": flows.waiting} | _non_empty_fields(
+        flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
+        notes=[as_typed(note) for note in describe_failed_chords(flows)],
+    )
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
@@ -280,7 +298,7 @@ async def _read_database_fields(
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()
-        with suppress(OrbitError):  # the question for the backlog reports it
+        with suppress(OrbitError):  # the query for the backlog reports this error
             open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
         fields["quarantined"] = len(open_ids)
     try:

@@ -126,8 +126,8 @@ class Tally:
     def record_handler_failure(self, cause: str, *, new: bool) -> None:
         """Record a failure of the handler.
 
-        Only a `new` failure counts towards FAILURE_THRESHOLD, because an event that has failed before says nothing about the
-        others.
+        Only a `new` failure counts towards FAILURE_THRESHOLD, because an event that has failed before says nothing
+        about the others.
         """
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new

@@ -114,7 +114,7 @@ class ReceiverPages:
         return {"results": "The results that this worker stores", **node_links}
 
     def site(self, dashboard: Mapping[str, View] | None = None, share: Share | None = None) -> Site:
-        """Return the site with these pages and those of a `dashboard`. `share` limits the event loop time of them all."""
+        """Return the site with these pages and those of a `dashboard`. `share` limits their time on the event loop."""
         views: dict[str, View] = {
             "/results" if self._behind_dashboard else "/": self.overview,
             "/events": partial(self._with_error_page, self.events),
@@ -161,20 +161,22 @@ class ReceiverPages:
         snapshot = None if isinstance(snapshot_or_reason, str) else snapshot_or_reason
         refused = [] if snapshot is None else snapshot.refused or []
         symptoms: Mapping[str, Any] = {} if snapshot is None else snapshot.symptoms
+        quarantined = len(refused)
+        if quarantined >= MAX_REFUSED_SHOWN:  # the list is cut off, so there can be more
+            quarantined = await data.monitor.quarantined() or MAX_REFUSED_SHOWN
         problems = find_problems(
             checks,
             snapshot_or_reason if isinstance(snapshot_or_reason, str) else None,
             backlog,
             data.settings.subscription_id,
-            quarantined=len(refused)
-            if len(refused) < MAX_REFUSED_SHOWN
-            else await data.monitor.quarantined() or MAX_REFUSED_SHOWN,
+            quarantined=quarantined,
             missing=data.monitor.loss.missing,
             gone=data.monitor.loss.lost_for_good,
             doubt_s=data.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored_at < RECENTLY_STORED_S,
             **symptoms,
         )
+        events = None if snapshot is None else snapshot.events
         return self._content(
             "overview.html",
             problems=problems,
@@ -189,18 +191,9 @@ class ReceiverPages:
             failed_chords=describe_failed_chords(flows) if (flows := symptoms.get("flows")) else [],
             waiting=waiting,
             counted=COUNTED,
-            charts=[
-                _process_chart("Last 15 minutes", tally, tally.last_15_minutes, begin="15 min ago", unit="15 s"),
-                _inbox_chart(snapshot.day)
-                if snapshot is not None and snapshot.day is not None
-                else _process_chart(
-                    "Last 24 hours, since the start", tally, tally.last_24_hours, begin="24 h ago", unit="15 min"
-                ),
-            ],
+            charts=_charts(tally, None if snapshot is None else snapshot.day),
             refused=refused,
-            events=None
-            if snapshot is None or snapshot.events is None
-            else [_event_row(event) for event in snapshot.events],
+            events=None if events is None else [_event_row(event) for event in events],
             index=CREATE_TIME_INDEX,
             ids={
                 "Receiver": data.settings.consumer_name,
@@ -233,7 +226,11 @@ class ReceiverPages:
     async def _search_results(
         self, request: Request, key: str, as_id: str | None, history: CeleryHistory | str | None
     ) -> Content | Page:
-        """Gather what the inbox, the quarantine, the outbox and Orbit know of an id or a key, and choose the page."""
+        """Gather what the receiver's tables and Orbit know of a search text, and choose the page.
+
+        `key` is the text, and `as_id` the same as one of Orbit's ids, if it can be one. A `view` is the row with a
+        task's latest stored state. `history` is Orbit's history of a Celery id, or the reason why it could not be read.
+        """
         queries = self._data.queries
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
@@ -241,13 +238,12 @@ class ReceiverPages:
             refused = await self._data.quarantine.search(as_id, key)
             last_events = [] if view is None else await queries.events([view.last_event_id])
             unsent = await add_flow_progress(self._data.flows, await self._data.outbox.find_by_keys(key), members=True)
-            keyed_events = (
-                []
-                if view or event
-                else await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
-            )
+            keyed_events: list[EventRow] = []
+            if not (view or event):
+                keyed_events = await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
             flow = None if view or event or keyed_events or unsent else await self._data.flows.find(key)
         summary = summarize_event(last_events[0]) if last_events else EventSummary()
+        # Ask Orbit, but only for what the receiver's tables have left open.
         no_failures: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
             _resolved(no_failures) if refused or event else self._find_failed_results(as_id, key),
@@ -350,6 +346,15 @@ def _see_other(location: str) -> Page:
 
 def _event_row(stored: StoredEvent) -> EventRow:
     return EventRow(stored, summarize_event(stored))
+
+
+def _charts(tally: Tally, day: DayCounts | None) -> list[Chart]:
+    """Draw the last 15 minutes and the last day. Without counts from the database, the day is this process's own."""
+    minutes = _process_chart("Last 15 minutes", tally, tally.last_15_minutes, begin="15 min ago", unit="15 s")
+    if day is not None:
+        return [minutes, _inbox_chart(day)]
+    title = "Last 24 hours, since the start"
+    return [minutes, _process_chart(title, tally, tally.last_24_hours, begin="24 h ago", unit="15 min")]
 
 
 def _process_chart(title: str, tally: Tally, periods: PeriodCounter, *, begin: str, unit: str) -> Chart:

@@ -138,9 +138,8 @@ class StallCheck:
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
             pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
-            if without_result := await self._find_tasks_without_result(
-                {task_id for _, _, task_id in pending_members if task_id}
-            ):
+            task_ids = {task_id for _join_id, _key, task_id in pending_members if task_id}
+            if without_result := await self._find_tasks_without_result(task_ids):
                 # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
                 pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
                 dead_member_by_join |= {
@@ -191,14 +190,14 @@ class StallCheck:
         for flow in chords[:MAX_NAMED]:
             join, member = flow.join, ignored.get(flow.join.id)
             # Celery writes the size just before it sends the last member.
-            is_certain = join.size is not None and (
+            is_fully_sent = join.size is not None and (
                 member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )
-            stalled.append(StalledFlow(flow, member, may_be_sending=not is_certain))
+            stalled.append(StalledFlow(flow, member, may_be_sending=not is_fully_sent))
         return [*stalled, *(StalledFlow(flow, may_be_sending=True) for flow in chords[MAX_NAMED:])]
 
     async def _find_ignored_members(self, chords: Collection[Join]) -> dict[str, str]:
-        """Return Celery's id of the newest member of each chord that has raised Ignore, by the id of the chord's join."""
+        """Return Celery's id of each chord's newest member that has raised Ignore, by the id of the chord's join."""
         remaining = {join.id.removeprefix(CHORD_PREFIX): join for join in chords}
         member_by_join: dict[str, str] = {}
         search = SearchTasks(subscription_id=self._subscription_id, states=[TaskState.CANCELLED], limit=FOUND_MAX)

@@ -86,10 +86,8 @@ async def find_cancelled_chords(
     runs = {run.task.key: run for run in cancelled if run.task.key}
     rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
     chords = [row for row in await blocked.read_announcements(rows, list(runs)) if row.is_chord]
-    join_ids, keys_without_chord_id = (
-        [chord_join_id(row.chord) for row in chords if row.chord],
-        [row.key for row in chords if not row.chord],
-    )
+    join_ids = [chord_join_id(row.chord) for row in chords if row.chord]
+    keys_without_chord_id = [row.key for row in chords if not row.chord]
     return [
         CancelledChord(join, runs[join.key])
         for join in await lookups.fetch_by_ids_or_keys(rows, join_ids, keys_without_chord_id, JoinState.RELEASED)
@@ -100,7 +98,7 @@ async def find_cancelled_chords(
 async def list_internal_tasks(
     client: OrbitClient, subscription_id: str, states: list[TaskState], *, limit: int = MAX_ROWS
 ) -> list[FoundTask]:
-    """Return the newest internal tasks in these states that no retry has replaced. Raises OrbitError. Safe to cancel."""
+    """Return the newest internal tasks in these states, unless retried. Raises OrbitError. Safe to cancel."""
     search = SearchTasks(
         subscription_id=subscription_id,
         states=states,
@@ -134,7 +132,7 @@ def repeated_failure(attempts: Sequence[AttemptRecord]) -> str | None:
 
     A single failure is not reported, because a deploy can cost one attempt.
     """
-    match [attempt for attempt in attempts if attempt.started_at and attempt.ended_at]:
-        case [_, *_, last] if last.outcome != "SUCCEEDED":
-            return last.error_code or last.outcome or None
+    finished = [attempt for attempt in attempts if attempt.started_at and attempt.ended_at]
+    if len(finished) > 1 and finished[-1].outcome != "SUCCEEDED":
+        return finished[-1].error_code or finished[-1].outcome or None
     return None

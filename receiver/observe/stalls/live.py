@@ -130,7 +130,7 @@ async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[t
 
 
 def _decode_message(stored: Mapping[str, Any]) -> MessageText:
-    """Return the searchable text of a stored message. It `is_whole` unless a chord's id could be hidden from a search."""
+    """Return the searchable text of a stored message. It `is_whole` unless it could hide a chord's id."""
     try:
         text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
     except InvalidConfiguration:  # a web process need not have the keys

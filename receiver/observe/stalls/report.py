@@ -94,8 +94,8 @@ def cancelled_chord_problem(chord: CancelledChord) -> Problem:
     return Problem(
         source="Orbit",
         title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD_PREFIX)}",
-        advice=f"{_describe_internal_task(chord.run)} was cancelled before it could send this callback. `receiver dismiss` gives up"
-        " all such chords. To send the callback, run:",
+        advice=f"{_describe_internal_task(chord.run)} was cancelled before it could send this callback."
+        " `receiver dismiss` gives up all such chords. To send the callback, run:",
         command=f"orbit task retry {chord.run.task.task_id}",
         section=_MANUAL_SECTION,
         urgent=True,

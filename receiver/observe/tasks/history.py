@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.flows.reading import Flow, FlowMember
     from receiver.observe.tasks.reader import Task, TaskReader
+    from receiver.observe.tasks.state import TaskFacts
 
 MAX_AUDITED_RUNS: Final = 10
 """Operators' decisions, such as a retry or a cancellation, are read for this many of the last runs."""
@@ -187,48 +188,62 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     attempts = (await reader.client.list_attempts(run.task.task_id, limit=_PAGE_SIZE)).attempts if run else []
     # An application can use an id again, so the run need not be the last one that Orbit finds by it.
     is_last = bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
-    failure = celery_history.failure or None if celery_history is not None and is_last else _last_failure(attempts)
+
+    call = task.call
+    if celery_history is not None and is_last:
+        failure = celery_history.failure or None
+        if run is not None:
+            call = celery_history.call
+    else:
+        failure = _last_failure(attempts)
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
         exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
-    result_entries, is_body = await _read_result_timeline(reader, task)
-    # A worker only passes a body on. It runs later, and perhaps elsewhere.
-    worker_runs = runs[:-1] if is_body and is_last else runs
-    orbit_entries = orbit_timeline(
-        worker_runs,
-        attempts if is_last and not is_body else [],
-        await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:]),
-    )
-    sent_at = await _read_sent_at(reader, task, runs)
+
+    result_entries, is_exactly_once = await _read_result_timeline(reader, task)
+    # A worker only passes an `exactly_once` task on. Its body runs when the result is stored, perhaps elsewhere.
+    worker_runs = runs[:-1] if is_exactly_once and is_last else runs
+    worker_attempts = attempts if is_last and not is_exactly_once else []
+    audit_logs = await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:])
+    entries = [*orbit_timeline(worker_runs, worker_attempts, audit_logs), *result_entries]
+    timeline = sorted(entries, key=lambda entry: entry.at)
+    if sent_at := await _read_sent_at(reader, task, runs):
+        timeline.insert(0, TimelineEntry(sent_at, "Sent"))
+
     flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
     receipts = await _count_receipts(reader, task)
+    members = (*flow.held_by, *flow.pending) if flow else ()
     return TaskHistory(
         task=task,
-        call=celery_history.call if celery_history is not None and is_last and run is not None else task.call,
+        call=call,
         sent_at=sent_at,
-        worker="" if is_body or run is None else run.task.worker or "",
+        worker="" if is_exactly_once or run is None else run.task.worker or "",
         has_earlier=celery_history is not None and celery_history.has_earlier,
-        timeline=[
-            *([TimelineEntry(sent_at, "Sent")] if sent_at else []),
-            *sorted([*orbit_entries, *result_entries], key=lambda entry: entry.at),
-        ],
+        timeline=timeline,
         failure=failure,
         flow=flow,
-        members=[(member, await _find_member_task(reader, member)) for member in (*flow.held_by, *flow.pending)]
-        if flow
-        else (),
+        members=[(member, await _find_member_task(reader, member)) for member in members],
         receipts=min(receipts, MAX_RECEIPTS_COUNTED),
         has_more_receipts=receipts > MAX_RECEIPTS_COUNTED,
     )
 
 
+def _key_of(facts: TaskFacts) -> str | None:
+    """Return a task's idempotency key, from the first place that knows the task."""
+    if facts.run:
+        return facts.run.task.key or None
+    if facts.unsent:
+        return facts.unsent.entry.key
+    result = facts.stored or facts.refusal
+    return None if result is None else result.key
+
+
 async def _count_receipts(reader: TaskReader, task: Task) -> int:
     """Count the task's committed calls of `once`, up to one more than MAX_RECEIPTS_COUNTED."""
-    facts = task.facts
-    source = facts.run.task if facts.run else facts.unsent.entry if facts.unsent else facts.stored or facts.refusal
-    if source is None or not (key := source.key):
+    if not (key := _key_of(task.facts)):
         return 0
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
+    # A retry or a replacement has a derived key, but shares the receipts of its original task (its lineage).
     lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
     counted = await rows.fetch_if_migrated(
         histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
@@ -261,14 +276,15 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
-    is_body = run is not None and bool(
+    # The result of such a task is its own payload, which the worker has handed back without running it.
+    is_exactly_once = run is not None and bool(
         run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
     )
     if refusal is None and run is not None and run.delivery:  # it may have failed before it was stored
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
-    is_stored = view is not None and task.facts.refusal is None and (is_body or refusal is not None)
+    is_stored = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
     stored_at = view.updated_at if view is not None and is_stored else None
-    return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_body
+    return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_exactly_once
 
 
 class _DjangoError(msgspec.Struct):

@@ -31,8 +31,7 @@ from receiver.observe.flow_problems import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, DisplayState, Location, is_replaced
 from receiver.records.outbox.states import RowState, valid_time
-from receiver.records.quarantine import MAX_EVENTS as QUARANTINED_MOST
-from receiver.records.quarantine import QuarantineState as Keeping
+from receiver.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -116,10 +115,17 @@ class TaskPage(NamedTuple):
     next: Cursors
 
 
-class _Batch(NamedTuple):
-    """Tasks of one source, each with the cursor that follows it. `next` is None if the source is exhausted."""
+class _Entry(NamedTuple):
+    """A task in a source, and the cursor at which the source continues after it."""
 
-    entries: list[tuple[str, Task]]
+    cursor: str
+    task: Task
+
+
+class _Batch(NamedTuple):
+    """Some tasks of one source, the newest first. `next` is None if the source is exhausted."""
+
+    entries: list[_Entry]
     next: str | None
 
 
@@ -144,21 +150,20 @@ async def read_page(
 ) -> TaskPage:
     """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises."""
     sources = _choose_sources(reader, task_filter)
-    start_cursors = (
-        dict.fromkeys(sources, "")
-        if cursors is None
-        else {name: cursor for name, cursor in cursors.items() if name in sources}
-    )
+    if cursors is None:
+        start_cursors = dict.fromkeys(sources, "")
+    else:
+        start_cursors = {name: cursor for name, cursor in cursors.items() if name in sources}
     batches = {name: _Batch([], cursor) for name, cursor in start_cursors.items()}
 
     async def read_more(names: Iterable[str], batch_size: int) -> None:
         open_cursors = {name: cursor for name in names if (cursor := batches[name].next) is not None}
         for name, batch in (await _read_sources(sources, open_cursors, batch_size)).items():
-            matching = [(cursor, task) for cursor, task in batch.entries if task_filter.matches(task)]
+            matching = [entry for entry in batch.entries if task_filter.matches(entry.task)]
             batches[name] = _Batch([*batches[name].entries, *matching], batch.next)
 
     deadline, batch_size = time.monotonic() + within_s, min(limit, FOUND_MAX)
-    # Most tasks are in Orbit, so beside these, a few from each other source usually reach back further than the page.
+    # Most tasks are in Orbit. So a small batch from each other source usually reaches back further than the page does.
     main_sources = [name for name in start_cursors if name.startswith("orbit")] or list(start_cursors)
     other_sources = [name for name in start_cursors if name not in main_sources]
     await read_more(main_sources, batch_size)
@@ -173,8 +178,13 @@ async def read_page(
 
 def _sources_needing_more(batches: Mapping[str, _Batch], limit: int) -> set[str]:
     """Return the sources whose tasks so far all belong on the page, so that their next ones might too."""
-    newest = heapq.nlargest(limit, (changed_at(task) for batch in batches.values() for _, task in batch.entries))
-    return {name for name, batch in batches.items() if batch.entries and changed_at(batch.entries[-1][1]) >= newest[-1]}
+    times = (changed_at(entry.task) for batch in batches.values() for entry in batch.entries)
+    times_on_page = heapq.nlargest(limit, times)
+    return {
+        name
+        for name, batch in batches.items()
+        if batch.entries and changed_at(batch.entries[-1].task) >= times_on_page[-1]
+    }
 
 
 async def read_unfinished_outside_orbit(reader: TaskReader, batch_size: int) -> list[TaskPage]:
@@ -199,21 +209,25 @@ async def read_unfinished_outside_orbit(reader: TaskReader, batch_size: int) -> 
 
 def merge_batches(batches: Mapping[str, _Batch], start_cursors: Cursors, limit: int) -> TaskPage:
     """Merge the batches into a page of the newest tasks, and advance each cursor past the tasks taken. No I/O."""
-    streams = [[(name, cursor, task) for cursor, task in batch.entries] for name, batch in batches.items()]
-    taken = list(islice(heapq.merge(*streams, key=lambda item: changed_at(item[2]), reverse=True), limit))
-    next_cursors = {**start_cursors, **{name: cursor for name, cursor, _ in taken}}
+    streams = [[(name, entry) for entry in batch.entries] for name, batch in batches.items()]
+    newest_first = heapq.merge(*streams, key=lambda name_and_entry: changed_at(name_and_entry[1].task), reverse=True)
+    tasks = []
+    next_cursors = dict(start_cursors)
+    for name, entry in islice(newest_first, limit):
+        tasks.append(entry.task)
+        next_cursors[name] = entry.cursor
     for name, batch in batches.items():
-        if not batch.entries or next_cursors[name] == batch.entries[-1][0]:
-            if batch.next is None:
-                del next_cursors[name]
-            else:
-                next_cursors[name] = batch.next
-    # The relay marks a row a moment after Orbit has got its task.
-    keys_in_orbit = {task.facts.run.task.key for _, _, task in taken if task.facts.run}
-    return TaskPage(
-        [task for _, _, task in taken if not (task.facts.unsent and task.facts.unsent.entry.key in keys_in_orbit)],
-        next_cursors,
-    )
+        is_used_up = not batch.entries or next_cursors[name] == batch.entries[-1].cursor
+        if not is_used_up:
+            continue
+        if batch.next is None:
+            del next_cursors[name]
+        else:
+            next_cursors[name] = batch.next
+    # An outbox row is marked as submitted a moment after Orbit has got its task, so the task can be there twice.
+    keys_in_orbit = {task.facts.run.task.key for task in tasks if task.facts.run}
+    unique = [task for task in tasks if not (task.facts.unsent and task.facts.unsent.entry.key in keys_in_orbit)]
+    return TaskPage(unique, next_cursors)
 
 
 async def _read_sources(sources: Mapping[str, _Source], cursors: Cursors, batch_size: int) -> dict[str, _Batch]:
@@ -233,42 +247,50 @@ def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
     """
     if task_filter.cause == HELD:
         return {"held": partial(_read_held, reader)}
-    sources: dict[str, _Source] = {}
-    if task_filter.place in {None, Location.OUTBOX}:
-        states = [
-            row_state
-            for row_state in _OUTBOX_STATES.get(task_filter.state, ())
-            if task_filter.flows in {None, row_state is RowState.BLOCKED}
-        ]
-        for state in states:
-            for number, queue_id in enumerate(reader.outbox.queue_ids):
-                sources[f"{state}{number}"] = partial(_read_outbox, reader, state, queue_id)
+    sources = _outbox_sources(reader, task_filter)
     if task_filter.flows or task_filter.cause == NOT_SENT or task_filter.place is Location.OUTBOX:
         return sources
-    for number, conditions in enumerate(_orbit_searches(reader, task_filter)):
-        if task_filter.state is None:
-            sources[f"orbit{number}"] = partial(_read_orbit, reader, conditions, None)
-            continue
-        if task_filter.place is not Location.RESULT:
-            sources[f"orbit{number}"] = partial(
-                _read_orbit, reader, {**conditions, **_ORBIT_CONDITIONS[task_filter.state]}, "orbit"
-            )
-        if (
-            task_filter.state in _RESULT_CONDITIONS
-            and task_filter.place is not Location.ORBIT
-            and task_filter.is_urgent is not False
-        ):
-            unstored = {**conditions, **_RESULT_CONDITIONS[task_filter.state]}
-            sources[f"results{number}"] = partial(_read_orbit, reader, unstored, "results")
+    sources |= _orbit_sources(reader, task_filter)
     if task_filter.place is Location.ORBIT:
         return sources
-    if task_filter.state is DisplayState.FAILED and task_filter.is_urgent is not False:
+    return sources | _quarantine_sources(reader, task_filter)
+
+
+def _outbox_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
+    if task_filter.place not in {None, Location.OUTBOX}:
+        return {}
+    sources: dict[str, _Source] = {}
+    for row_state in _OUTBOX_STATES.get(task_filter.state, ()):
+        waits_for_others = row_state is RowState.BLOCKED
+        if task_filter.flows in {None, waits_for_others}:
+            for number, queue_id in enumerate(reader.outbox.queue_ids):
+                sources[f"{row_state}{number}"] = partial(_read_outbox, reader, row_state, queue_id)
+    return sources
+
+
+def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
+    state, place = task_filter.state, task_filter.place
+    sources: dict[str, _Source] = {}
+    for number, conditions in enumerate(_orbit_searches(reader, task_filter)):
+        if state is None:
+            sources[f"orbit{number}"] = partial(_read_orbit, reader, conditions, None)
+            continue
+        if place is not Location.RESULT:
+            in_state = {**conditions, **_ORBIT_CONDITIONS[state]}
+            sources[f"orbit{number}"] = partial(_read_orbit, reader, in_state, "orbit")
+        if state in _RESULT_CONDITIONS and place is not Location.ORBIT and task_filter.is_urgent is not False:
+            unstored = {**conditions, **_RESULT_CONDITIONS[state]}
+            sources[f"results{number}"] = partial(_read_orbit, reader, unstored, "results")
+    return sources
+
+
+def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
+    state = task_filter.state
+    sources: dict[str, _Source] = {}
+    if state is DisplayState.FAILED and task_filter.is_urgent is not False:
         sources["quarantined"] = partial(_read_quarantined, reader)
-    if (
-        task_filter.state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING}
-        and not task_filter.is_urgent
-    ):
-        sources["given-up"] = partial(_read_discarded, reader, only_requested=task_filter.state is DisplayState.WAITING)
+    if state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING} and not task_filter.is_urgent:
+        sources["given-up"] = partial(_read_discarded, reader, only_requested=state is DisplayState.WAITING)
     return sources
 
 
@@ -279,7 +301,7 @@ def _home_source(task: Task) -> str:
     refusal = task.facts.refusal
     # An open row can be left from an earlier failure of a task that now waits for its own retry.
     is_current = refusal is not None and (
-        task.status.state is DisplayState.FAILED or refusal.state is Keeping.DISCARDED
+        task.status.state is DisplayState.FAILED or refusal.state is QuarantineState.DISCARDED
     )
     return "quarantine" if is_current else "results"
 
@@ -305,7 +327,7 @@ async def _read_orbit(
     """Search Orbit. With a `home`, only return the tasks that have it as their `_home_source`."""
     page = await reader.search(**conditions, **({"after": cursor} if cursor else {}), limit=batch_size)
     entries = [
-        (run.position, task)
+        _Entry(run.position, task)
         for run, task in zip(page.tasks, await reader.tasks_from_runs(page.tasks), strict=True)
         if _is_listed(run, task, home)
     ]
@@ -335,7 +357,8 @@ async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: 
     user_rows = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
     tasks = await reader.tasks_from_outbox(user_rows)
     entries = [
-        (_format_cursor(row.entry.due_at, row.entry.key), task) for row, task in zip(user_rows, tasks, strict=True)
+        _Entry(_format_cursor(row.entry.due_at, row.entry.key), task)
+        for row, task in zip(user_rows, tasks, strict=True)
     ]
     return _Batch(
         entries, _format_cursor(rows[-1].entry.due_at, rows[-1].entry.key) if len(rows) == batch_size else None
@@ -346,7 +369,9 @@ async def _read_held(reader: TaskReader, cursor: str, batch_size: int) -> _Batch
     """Read the tasks that cannot start because a task that they wait for has not succeeded."""
     keys = sorted(key for key in await reader.flows.held_keys() if key > cursor)
     rows = sorted(await reader.outbox.find_by_keys(keys[:batch_size]), key=lambda row: row.entry.key)
-    entries = [(row.entry.key, task) for row, task in zip(rows, await reader.tasks_from_outbox(rows), strict=True)]
+    entries = [
+        _Entry(row.entry.key, task) for row, task in zip(rows, await reader.tasks_from_outbox(rows), strict=True)
+    ]
     return _Batch(entries, keys[batch_size - 1] if len(keys) > batch_size else None)
 
 
@@ -356,7 +381,7 @@ async def _read_quarantined(reader: TaskReader, cursor: str, batch_size: int) ->
     entries = sorted(
         (
             entry
-            for entry in await reader.quarantine.list_open(2 * QUARANTINED_MOST)
+            for entry in await reader.quarantine.list_open(2 * MAX_EVENTS)
             if after is None or (entry.first_seen_at, entry.delivery_id) < after
         ),
         key=lambda entry: (entry.first_seen_at, entry.delivery_id),
@@ -369,7 +394,7 @@ async def _read_quarantined(reader: TaskReader, cursor: str, batch_size: int) ->
 
 
 async def _read_discarded(reader: TaskReader, cursor: str, batch_size: int, *, only_requested: bool) -> _Batch:
-    """Read the discarded entries of the quarantine. With `only_requested`, only those that wait for a requested retry."""
+    """Read the discarded entries of the quarantine. With `only_requested`, only those with a requested retry."""
     rows = await reader.quarantine.list_discarded(_parse_cursor(cursor), batch_size, only_requested=only_requested)
     cursors = [_format_cursor(discarded_at, entry.delivery_id) for discarded_at, entry in rows]
     return _quarantine_batch(
@@ -379,7 +404,7 @@ async def _read_discarded(reader: TaskReader, cursor: str, batch_size: int, *, o
 
 def _quarantine_batch(cursors: list[str], tasks: list[Task], *, has_more: bool) -> _Batch:
     entries = [
-        (cursor, task) for cursor, task in zip(cursors, tasks, strict=True) if _home_source(task) == "quarantine"
+        _Entry(cursor, task) for cursor, task in zip(cursors, tasks, strict=True) if _home_source(task) == "quarantine"
     ]
     return _Batch(entries, cursors[-1] if has_more else None)
 

@@ -87,7 +87,7 @@ class Task:
 
     @property
     def is_internal(self) -> bool:
-        """Whether this run is an announcement that has not failed: our own task that tells Celery of another's outcome."""
+        """Whether this run is our own task that tells Celery of an outcome (an announcement), and has not failed."""
         run = self.facts.run
         return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
 
@@ -151,17 +151,19 @@ class TaskReader:
 
     async def tasks_by_refs(self, refs: Sequence[str]) -> list[Task]:
         """Return the tasks with these refs that still exist. An outbox row can have become a run in Orbit meanwhile."""
-        ids, keys, deliveries = (
-            [ref.removeprefix(prefix) for ref in refs if ref.startswith(prefix)] for prefix in REF_PREFIXES
-        )
+
+        def with_prefix(prefix: str) -> list[str]:
+            return [ref.removeprefix(prefix) for ref in refs if ref.startswith(prefix)]
+
+        run_ids, keys, delivery_ids = with_prefix(RUN_PREFIX), with_prefix(KEY_PREFIX), with_prefix(DELIVERY_PREFIX)
         rows = await self.outbox.find_by_keys(keys)
         submitted_ids = [
             row.entry.task_id for row in rows if row.entry.state == RowState.SUBMITTED and row.entry.task_id
         ]
         return [
-            *await self.tasks_from_runs(await self.read_runs(list(dict.fromkeys([*ids, *submitted_ids])))),
+            *await self.tasks_from_runs(await self.read_runs(list(dict.fromkeys([*run_ids, *submitted_ids])))),
             *await self.tasks_from_outbox([row for row in rows if row.entry.state != RowState.SUBMITTED]),
-            *await self.tasks_from_quarantine(await self.quarantine.find_unstored(deliveries)),
+            *await self.tasks_from_quarantine(await self.quarantine.find_unstored(delivery_ids)),
         ]
 
     async def tasks_from_runs(self, runs: Sequence[FoundTask]) -> list[Task]:

@@ -33,7 +33,7 @@ from receiver.observe.task_counts import NOT_STARTED_CAUSES
 from receiver.observe.tasks.causes import explain_cause
 from receiver.records.joins.states import JoinState
 from receiver.records.outbox.states import RowState
-from receiver.records.quarantine import QuarantineState as Keeping
+from receiver.records.quarantine import QuarantineState
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery
@@ -159,7 +159,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     if run is not None:
         at = _parse_time(run.task.updated_at)
     cause = strip_outcome_prefix(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
-    is_given_up = (refusal is not None and refusal.state is Keeping.DISCARDED) or (
+    is_given_up = (refusal is not None and refusal.state is QuarantineState.DISCARDED) or (
         delivery is not None and delivery.state is DeliveryState.DISCARDED
     )
     if is_given_up:

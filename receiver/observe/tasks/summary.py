@@ -52,7 +52,7 @@ _ATTENTION_FILTERS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CauseGroup:
-    """The tasks with one name, state and cause. With `is_capped`, there can be more. `name` is empty if it is unknown."""
+    """The tasks with one name, state and cause. With `is_capped`, there can be more. An unknown `name` is empty."""
 
     state: DisplayState
     name: str
@@ -207,8 +207,12 @@ def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]
 
 def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     """Return the groups that Orbit has counted. It does not know the names behind all handlers. No I/O."""
-    return [
-        CauseGroup(
+    groups = []
+    for counted in causes.causes:
+        if not counted.open:  # all of them have been retried
+            continue
+        is_review = counted.state is TaskState.NEEDS_REVIEW
+        group = CauseGroup(
             state=DisplayState.NEEDS_REVIEW if is_review else DisplayState.FAILED,
             name="" if counted.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else counted.handler,
             cause=counted.cause,
@@ -219,10 +223,8 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
             is_urgent=is_review,
             is_capped=counted.state in causes.incomplete,
         )
-        for counted in causes.causes
-        if counted.open
-        for is_review in [counted.state is TaskState.NEEDS_REVIEW]
-    ]
+        groups.append(group)
+    return groups
 
 
 def groups_from_page(page: TaskPage) -> list[CauseGroup]:
@@ -257,7 +259,8 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
         name = queues.name_of(TaskKind(kind.handler, kind.handler_version, kind.payload_version))
         for state, count in zip(UNFINISHED_STATES, (kind.due, kind.delayed, kind.running), strict=True):
             counts[name, state] += count
-            capped |= {(name, state)} if count >= COUNTED else set()
+            if count >= COUNTED:
+                capped.add((name, state))
         if kind.due_since:
             due_times.setdefault(name, []).append(parse_time(kind.due_since, "due_since"))
     has_more = False
@@ -265,7 +268,8 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
         has_more |= bool(page.next)
         for task in page.tasks:
             counts[task.queue, task.status.state] += 1
-            capped |= {(task.queue, task.status.state)} if page.next else set()
+            if page.next:
+                capped.add((task.queue, task.status.state))
             if task.status.state is DisplayState.WAITING:
                 due_times.setdefault(task.queue, []).append(task.status.at)
     return [
@@ -289,6 +293,7 @@ def decide_verdict(
     """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
     groups = summary.groups if summary else []
     urgent = [group for group in groups if group.is_urgent]
+    # A problem that is only about some tasks is left out if the urgent groups already show those tasks.
     listed_sorts = {HELD if group.cause == HELD else group.place.value for group in urgent}
     other_problems = [problem for problem in problems if problem.tasks not in listed_sorts]
     parts = []
@@ -316,7 +321,8 @@ def decide_verdict(
         parts.append(
             f"the system works, but {_count_with_verb(callbacks, 'waits', 'wait')} for a chord that has failed"
         )
-    level = VerdictLevel.PROBLEM if problems else VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
+    level_without_problems = VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
+    level = VerdictLevel.PROBLEM if problems else level_without_problems
     sentence = ", and ".join(parts) or "everything works"
     return Verdict(level, sentence[0].upper() + sentence[1:], [*other_problems, *warnings])
 
