@@ -98,7 +98,7 @@ class DeliveryHandler:
                 deadline=delivery.deadline + clock_offset_s,
                 attempt=delivery.attempt,
                 epoch=delivery.epoch,
-                low_priority=delivery.epoch > 1,
+                low_priority=delivery.epoch > 1,  # the epoch counts the delivery's leases, so this is a redelivery
             )
             for position, delivery in enumerate(deliveries)
         }
@@ -234,7 +234,7 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
     """Count and log events that are committed. `started_at` is when their handling began, by `time.monotonic()`."""
     for entry in entries:
         tally.record_stored(entry.event, decision.applied, started_at)
-        # A worker that has died could log nothing itself.
+        # This is logged here, because the task's worker may have died without logging anything.
         if entry.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
             fields = {"task_id": entry.event.task_id, "error_code": entry.event.error_code, **_event_log_fields(entry)}
             _log.warning("task needs review", **fields, todo="decide on the dashboard, or run: receiver tasks")

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 PROBE_INTERVAL_S: Final = 15.0
 TAKE_OVER_INTERVAL_S: Final = 1.0
 EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
-"""Less often, because the application's server then also answers all queries of Orbit."""
+"""Longer, because with an embedded Orbit, the application's database server also answers all of Orbit's queries."""
 MAX_CAUSES_PER_ROUND: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
 TAKE_OVER_BATCH_SIZE: Final = 64
@@ -224,7 +224,7 @@ class EarlyRetry:
         return decision_by_event
 
     async def _is_paused(self) -> bool:
-        """Whoever pauses a subscription expects that nothing is stored, so each kind of retry asks first."""
+        """Whether the subscription is paused. Nothing may be stored then, so each kind of retry checks this first."""
         return not (await self._client.get_subscription(self._subscription_id)).enabled
 
     async def _make_due(self, cause: str | None) -> None:

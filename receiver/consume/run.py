@@ -362,7 +362,7 @@ async def _run_startup_checks(
     await admission.prepare(probe.lane, subscription, binding)
     await record_configured_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
-        # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
+        # A new receiver name can be intended. But if it is a mistake, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
 

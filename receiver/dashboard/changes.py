@@ -41,7 +41,11 @@ _CHANGED_MEANWHILE: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_F
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """An action. To resolve, it also has the `outcome`, a `note` for the audit, and perhaps the task's JSON `value`."""
+    """What an operator has confirmed.
+
+    The other fields are only for RESOLVE: the task's `outcome`, a `note` for the audit log, and its return `value` as
+    JSON.
+    """
 
     action: Action
     outcome: Resolution = Resolution.SUCCEEDED

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 POOL_SIZE: Final = 2
-"""A page opens at most so many connections to read, and a button as many again to write."""
+"""A page opens at most this many connections to read, and a change as many again to write."""
 _POOL_NAME: Final = "dashboard"
 
 

@@ -45,7 +45,7 @@ PAGE_SIZE: Final = 50
 LOSS_CHECK_TIMEOUT_S: Final = 3.0
 """A check for lost results that takes longer counts as unanswered."""
 _NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
-"""Celery's log writes a task in this form."""
+"""Celery's log writes a task as `name[id]`, and an operator can paste that into the search."""
 
 
 class Documents(NamedTuple):

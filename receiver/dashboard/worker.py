@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 READ_TIMEOUT_S: Final = EXCHANGE_S - 0.5
-"""The rest of the server's time is for making the page and sending it."""
+"""A little less than the server's limit for a request, which leaves time to render the page and send it."""
 MAX_CONCURRENT_REQUESTS: Final = 2
 """Further requests wait. All share one budget of time, so with many at once, none would finish in time."""
 
@@ -100,7 +100,7 @@ class Dashboard:
         """Yield the connections for one request. It gets its own Orbit client, so it takes no connection from the
         receiver.
         """
-        settings, credentials = self._data.settings, self._client.credentials  # they can have been replaced
+        settings, credentials = self._data.settings, self._client.credentials  # these may have been rotated
         checks: dict[str, str | None] = {}
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):

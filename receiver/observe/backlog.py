@@ -90,6 +90,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
+        # `epoch` counts how often a delivery was leased. One that never was cannot be in the quarantine.
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             discarded = await quarantine.discarded_among(
                 [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]

@@ -126,10 +126,11 @@ def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
 
 
 def describe_failed_chords(flows: FlowOverview) -> list[str]:
-    """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
+    """Describe the chords that have failed. They are only notes, because Celery tells the application of them."""
     notes = [
         f"The chord {chord.chord} has failed, because {describe_blocking_members(chord)}."
-        f" Its callback {chord.name} ({chord.callback_id}) runs when all members have succeeded. {_advise_on_chord(chord)}"
+        f" Its callback {chord.name} ({chord.callback_id}) runs when all members have succeeded."
+        f" {_advise_on_chord(chord)}"
         for chord in flows.failed[:MAX_NAMED]
     ]
     if more := _format_unlisted_count(flows.failed):
@@ -187,7 +188,7 @@ def describe_progress(flow: Flow) -> str:
 
 
 def flow_status_fields(flow: Flow) -> dict[str, Any]:
-    """Return a flow as JSON has it. What is not known is left out."""
+    """Return a flow's fields for `receiver status --json`. What is not known is left out."""
     fields = {
         "state": flow.state,
         "key": flow.join.key,

@@ -91,10 +91,10 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
     async def work(transaction: Transaction) -> None:
         if (
             await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == previous_name
-        ):  # else a later start has won
+        ):  # unless changed meanwhile
             await state.write(transaction, settings.scope, _HANDLER_KEY, name)
 
-    with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
+    with suppress(NotCommitted, CommitUnconfirmed):  # failing to record this must not keep a receiver from starting
         if previous_name is None and (other := await find_receiver_with_same_handler(lane, settings, earlier_names)):
             await record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
         if previous_name == "":

@@ -84,7 +84,7 @@ class Monitor:
         node: EmbeddedNodeClient | None = None,
     ) -> None:
         self.node = node
-        """The node of an embedded Orbit."""
+        """The client for an embedded Orbit's server, or None if Orbit is separate."""
         self.consumer = consumer
         self._store = store
         self._quarantine = quarantine

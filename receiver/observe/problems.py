@@ -102,7 +102,7 @@ def find_problems(
     backlog       the deliveries that wait in Orbit, or why they could not be read
     quarantined   the number of events that wait in the quarantine
     missing       the number of acknowledged events that the database does not have
-    gone          the number of those that Orbit has removed too, so that they cannot be replayed
+    gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
     doubt_s       the age of the oldest unconfirmed COMMIT
     storing       whether an event was stored a moment ago
     paused        whether a receiver waits for the end of a restore
@@ -243,7 +243,7 @@ def _readiness_problems(checks: Mapping[str, str | None], database: str | None) 
             section="ReceiverNotConnected",
             urgent=True,
         )
-    if "worker" in failed and not failed.keys() & {"orbit", "draining"}:  # either explains it
+    if "worker" in failed and not failed.keys() & {"orbit", "draining"}:  # either of these explains it
         yield Problem(
             source="receiver: worker",
             title="The worker cannot run tasks",

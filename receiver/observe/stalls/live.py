@@ -137,6 +137,6 @@ def _decode_message(stored: Mapping[str, Any]) -> MessageText:
         text, is_whole, sent_at = decode_for_search(stored)._replace(is_whole="no_steps" in stored)
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
-    # Such a task carries the messages of other tasks, which can be encrypted or stored elsewhere.
+    # A carrier task transports the messages of other tasks, which can be encrypted or stored elsewhere.
     is_carrier = stored.get("end", {}).get("state") == "CARRIED"
     return MessageText(text, is_whole and not is_carrier, sent_at)

@@ -39,7 +39,7 @@ _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 def explain_cause(cause: str) -> str:
     """Return a sentence that explains the cause, or an empty string if it is the task's own exception."""
-    if cause.startswith(f"{KeyMissing.__name__}("):  # only ours has the id of a key
+    if cause.startswith(f"{KeyMissing.__name__}("):  # only our own exception of this name has a key's id after it
         return _NO_KEY
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH_CODE.fullmatch(code) else "")

@@ -134,7 +134,7 @@ _Source: TypeAlias = Callable[[str, int], Coroutine[Any, Any, _Batch]]
 
 
 def changed_at(task: Task) -> datetime:
-    """Return the time by which a task is sorted. That of a scheduled one lies in the future, so it is not used."""
+    """Return when a task last changed, by which lists are sorted. A scheduled task's due time is not used for this."""
     facts = task.facts
     if facts.run is not None:
         return parse_time(facts.run.task.updated_at, "updated_at")

@@ -47,7 +47,7 @@ class QueueDirectory:
 
     def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
-        plain = kind._replace(handler_version=plain_version(kind.handler_version))  # no worker may have had its key
+        plain = kind._replace(handler_version=plain_version(kind.handler_version))  # if no worker has its key
         return (
             self._name_by_kind.get(kind)
             or self._name_by_kind.get(plain)
@@ -57,7 +57,10 @@ class QueueDirectory:
 
     def kinds_in(self, name: str) -> list[TaskKind]:
         """Return the kinds of the user's tasks in a queue."""
-        if name not in self.names and name not in {"", UNKNOWN_QUEUE}:  # only a sender has named it
+        if name not in self.names and name not in {
+            "",
+            UNKNOWN_QUEUE,
+        }:  # no worker knows this queue, but a sender may have used it
             return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [
             kind
@@ -74,7 +77,7 @@ class QueueDirectory:
         return not self.workers_of(name) and all(worker.queue_names for worker in self.workers if not worker.draining)
 
     def missing_key(self, kind: TaskKind) -> str | None:
-        """Return the id of the key that these tasks need, if their queue has workers, but none with that key."""
+        """Return the id of the encryption key for these tasks, if their queue has workers, but none with that key."""
         if (key_id := key_id_in(kind.handler_version)) is None:
             return None
         name = self.name_of(kind)

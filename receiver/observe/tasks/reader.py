@@ -142,7 +142,7 @@ class TaskReader:
         return cls(settings, client, lanes, QueueDirectory(workers, queue), now.replace(tzinfo=UTC))
 
     async def search(self, **conditions: Any) -> FoundTasks:
-        """Ask Orbit with the members of `SearchTasks`."""
+        """Search Orbit's tasks. `conditions` are fields of `SearchTasks`."""
         return await search_tasks(self.client, SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
 
     async def read_runs(self, task_ids: Sequence[str]) -> list[FoundTask]:

@@ -184,7 +184,7 @@ def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) 
         for kind in figures.kinds
         if kind.due and kind.handler in ANNOUNCEMENTS
     }
-    # Any worker takes one without a queue, such as the task that sends a chord's callback.
+    # Any worker takes an internal task without a queue, such as the task that sends a chord's callback.
     return sorted(
         name
         for name in names - queues.paused

@@ -116,7 +116,10 @@ def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> It
             description = _INTERRUPTION_TEXTS.get(attempt.error_code or "") or _INTERRUPTION_TEXTS.get(
                 attempt.outcome or ""
             )
-            if (attempt.outcome, attempt.error_code) == ("FAILED", "WORKER_STOPPED"):  # an interrupted one is UNKNOWN
+            if (attempt.outcome, attempt.error_code) == (
+                "FAILED",
+                "WORKER_STOPPED",
+            ):  # if it was interrupted, it is UNKNOWN
                 description = _PAUSED_FOR_SHUTDOWN
             yield TimelineEntry(
                 _parse_time(attempt.ended_at),
