@@ -36,5 +36,6 @@ one.get()
 
 
 def test_the_end_of_one_loop_closes_no_generator_of_another():
-    ended = subprocess.run([sys.executable, "-c", TWO_LOOPS], cwd=ROOT, capture_output=True, text=True, check=False)
+    command = [sys.executable, "-c", TWO_LOOPS]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=60)
     assert ended.stdout.split() == ["1", "2"], ended.stderr

@@ -12,7 +12,8 @@ from orbit.runtime.exceptions import line_among, portable
 from orbit.sdk.runner.outcome import Code, Crashed
 from orbit.sdk.runner.processes.messages import Exit
 
-_STACK: Final = b"(most recent call first):"
+_STACK: Final = b"Stack (most recent call first):"
+"""Begins the Python frames of a dump. Since Python 3.14, a "C stack trace" follows those of a crash."""
 _FRAME: Final = re.compile(rb'^  File "(.*)", line (\d+) in ', re.MULTILINE)
 _RUNNER: Final = f"{Path(__file__).parents[1]}/"
 

@@ -18,10 +18,11 @@ from tests.support.checkout import ROOT
 ERROR, WARNING, INFO = 3, 4, 6
 
 SERVICE: Final = """
-import logging, os, sys
+import logging, os, sys, warnings
 from orbit.runtime.logs import configure_logging, get_logger, log_each
 
 configure_logging()
+warnings.filterwarnings("ignore", ".* is multi-threaded")  # since Python 3.12, about the fork below
 get_logger("receiver.test").info("ours")
 log_each("receiver.test", "warning", "each", [{"row": 1}, {"row": 2}])
 logging.getLogger("shop").warning("two\\nlines")
