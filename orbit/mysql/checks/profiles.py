@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 OLDEST_MYSQL: Final = (8, 0, 28)
-"""`make test-oldest-mysql` runs on exactly this release. It is the base of Aurora 3.04, which has long-term support."""
+"""`nox -s mysql` runs on exactly this release. It is the base of Aurora 3.04, which has long-term support."""
 
 _RESTART: Final = "set it in the options file of the server, and restart the server"
 _LOST: Final = "a crash can lose confirmed transactions"

@@ -1,6 +1,7 @@
 """What ends a relay's pause. The pauses that must not end a test's pause are an hour long."""
 
 import asyncio
+import statistics
 import time
 from contextlib import contextmanager
 
@@ -62,26 +63,27 @@ async def miss_a_row(timer, monkeypatch):
     timer.note_rows_found()
 
 
-async def shortest_pause_on_busy_server(timer):
+async def usual_pause_on_busy_server(timer):
+    """The first COMMIT after a silence is followed at once, and a stall of this process also is a silence."""
     with busy_server(timer):
-        await pause(timer)  # the first COMMIT after a silence is followed at once
-        return min([await pause(timer) for _ in range(2)])
+        await pause(timer)
+        return statistics.median([await pause(timer) for _ in range(5)])
 
 
 async def test_announcements_in_quick_succession_do_not_make_the_relay_spin(relying):
-    assert await shortest_pause_on_busy_server(relying) >= poll_timer.DEBOUNCE_S * 0.99
+    assert await usual_pause_on_busy_server(relying) >= poll_timer.DEBOUNCE_S * 0.99
 
 
 async def test_nor_do_they_long_after_a_row_that_was_not_announced(relying, monkeypatch):
     monkeypatch.setattr(poll_timer, "DEBOUNCE_S", 0.005)
     await miss_a_row(relying, monkeypatch)
     await asyncio.sleep(20 * poll_timer.DEBOUNCE_S)
-    assert await shortest_pause_on_busy_server(relying) >= poll_timer.DEBOUNCE_S * 0.99
+    assert await usual_pause_on_busy_server(relying) >= poll_timer.DEBOUNCE_S * 0.99
 
 
 async def test_a_relay_that_has_never_had_a_row_does_not_follow_a_busy_server(monkeypatch):
     monkeypatch.setattr(poll_timer, "MAX_PAUSE_S", 0.1)
-    assert await shortest_pause_on_busy_server(PollTimer()) >= 0.1 * 0.99
+    assert await usual_pause_on_busy_server(PollTimer()) >= 0.1 * 0.99
 
 
 async def test_a_relay_that_stands_by_only_hurries_for_what_its_own_process_writes(monkeypatch):
