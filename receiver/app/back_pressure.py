@@ -35,7 +35,7 @@ _SMOOTHING: Final = 1 / 8
 _POLL_S: Final = GROUP_TARGET_S / 10
 
 
-class _Body(NamedTuple):
+class _PendingBody(NamedTuple):
     name: str
     since: float
 
@@ -46,23 +46,23 @@ class BackPressure:
     def __init__(self, transactions: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._limit_s = _ROUNDS * transactions * GROUP_TARGET_S
         self._clock = clock
-        self._line = asyncio.Lock()
+        self._waiter_lock = asyncio.Lock()
         self._waiting = 0
         self._lock = threading.Lock()
-        self._sent: dict[str, _Body] = {}
-        self._held: dict[str, _Body] = {}
-        self._mean_s: dict[str, float] = {}
+        self._sent_bodies: dict[str, _PendingBody] = {}
+        self._received_bodies: dict[str, _PendingBody] = {}
+        self._mean_duration_s: dict[str, float] = {}
 
     def try_send(self, task: AssignedTask) -> bool:
         """Count a task as handed back, unless it must wait. It never overtakes one that is waiting."""
-        return not self._waiting and self._take_room(task)
+        return not self._waiting and self._try_reserve(task)
 
     async def wait_to_send(self, task: AssignedTask) -> None:
         """Wait in line until there is room, and count the task as handed back. Safe to cancel."""
         self._waiting += 1
         try:
-            async with self._line:
-                while not self._take_room(task):  # noqa: ASYNC110 - time alone also makes room
+            async with self._waiter_lock:
+                while not self._try_reserve(task):  # noqa: ASYNC110 - time alone also makes room
                     await asyncio.sleep(_POLL_S)
         finally:
             self._waiting -= 1
@@ -71,45 +71,49 @@ class BackPressure:
         """Count a body that waits for its first call in this receiver."""
         if awaits_body(event.task_id, event.result):
             with self._lock:
-                self._held[event.task_id] = _Body(_name_of(event), self._clock())
+                self._received_bodies[event.task_id] = _PendingBody(_task_name(event), self._clock())
 
     def called(self, event: Event, took_s: float) -> None:
         """Learn how long a body takes, whether it has returned or failed."""
         with self._lock:
-            if (body := self._held.get(event.task_id)) is not None:
+            if (body := self._received_bodies.get(event.task_id)) is not None:
                 mean_s = self._duration_s(body)
-                self._mean_s[body.name] = mean_s + _SMOOTHING * (took_s - mean_s)
+                self._mean_duration_s[body.name] = mean_s + _SMOOTHING * (took_s - mean_s)
 
     def left(self, event: Event) -> None:
         """Forget a body that has committed, or has gone back to Orbit."""
         with self._lock:
-            self._held.pop(event.task_id, None)
-            self._sent.pop(event.task_id, None)
+            self._received_bodies.pop(event.task_id, None)
+            self._sent_bodies.pop(event.task_id, None)
 
-    def _take_room(self, task: AssignedTask) -> bool:
+    def _try_reserve(self, task: AssignedTask) -> bool:
         with self._lock:
             now = self._clock()
-            self._sent = {task_id: body for task_id, body in self._sent.items() if not self._is_overdue(body, now)}
-            if self._sent and (self._is_full(self._sent, now) or self._is_full(self._held, now)):
+            self._sent_bodies = {
+                task_id: body for task_id, body in self._sent_bodies.items() if not self._is_overdue(body, now)
+            }
+            if self._sent_bodies and (
+                self._is_full(self._sent_bodies, now) or self._is_full(self._received_bodies, now)
+            ):
                 return False
-            self._sent[task.task_id] = _Body(_name_of(task), now)
+            self._sent_bodies[task.task_id] = _PendingBody(_task_name(task), now)
             return True
 
-    def _is_full(self, bodies: dict[str, _Body], now: float) -> bool:
+    def _is_full(self, bodies: dict[str, _PendingBody], now: float) -> bool:
         return sum(self._weight_s(body, now) for body in bodies.values()) >= self._limit_s
 
-    def _weight_s(self, body: _Body, now: float) -> float:
+    def _weight_s(self, body: _PendingBody, now: float) -> float:
         """Return a body's part of a round. One that is overdue counts as slow, whatever earlier calls have taken."""
         return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
 
-    def _is_overdue(self, body: _Body, now: float) -> bool:
+    def _is_overdue(self, body: _PendingBody, now: float) -> bool:
         return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
 
-    def _duration_s(self, body: _Body) -> float:
+    def _duration_s(self, body: _PendingBody) -> float:
         """A task counts as slow until its calls have shown otherwise."""
-        return self._mean_s.get(body.name, GROUP_TARGET_S)
+        return self._mean_duration_s.get(body.name, GROUP_TARGET_S)
 
 
-def _name_of(task: AssignedTask | Event) -> str:
+def _task_name(task: AssignedTask | Event) -> str:
     handler = task.handler or ""
     return task.labels.get(TASK_LABEL, handler) if handler in CARRIERS else handler

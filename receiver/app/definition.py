@@ -102,15 +102,15 @@ class App(Router, WorkerRunner):
         self.tasks: list[Task[Any, Any, Any]] = []
         self._defaults = parse_app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None
-        self._queue_of: dict[Capability, str | None] = {}
-        self._defined: set[tuple[str, str]] = set()
-        self._registry.wanted = self._takes
+        self._queue_by_capability: dict[Capability, str | None] = {}
+        self._defined_tasks: set[tuple[str, str]] = set()
+        self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], UserFunction] = {}
         self._celery_names: set[str] = set()
-        self._keyed = encrypted.PerKeyHandlers()
-        self._on_resolved: dict[str, UserFunction] = {}
+        self._per_key_handlers = encrypted.PerKeyHandlers()
+        self._resolution_functions: dict[str, UserFunction] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
 
@@ -148,18 +148,18 @@ class App(Router, WorkerRunner):
 
     def queues_by_capability(self) -> dict[Capability, str]:
         """Return the `queue_name` of each task that has one. Not for applications. Raises InvalidConfiguration."""
-        names = {one: self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers}
-        return {one: name for one, name in names.items() if name is not None}
+        names = {capability: self._queue_by_capability.get(capability, DEFAULT_QUEUE) for capability in self.handlers}
+        return {capability: name for capability, name in names.items() if name is not None}
 
     def discover(self) -> None:
         """Add the tasks of other frameworks, and the handlers for encrypted calls. Raises SettingsError."""
         if not self._registry.in_use:
             for extension in EXTENSIONS:
                 extension.add_tasks(self)
-            self._keyed.add_missing()
+            self._per_key_handlers.add_missing()
 
-    def _takes(self, capability: Capability) -> bool:
-        name = self._queue_of.get(capability, DEFAULT_QUEUE)
+    def _serves_capability(self, capability: Capability) -> bool:
+        name = self._queue_by_capability.get(capability, DEFAULT_QUEUE)
         return self._queues is None or name is None or name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
@@ -168,7 +168,11 @@ class App(Router, WorkerRunner):
         All other tasks have one order, because their `queue_name` only picks workers.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
-        return self._queue_of.get(capability) if has_body or capability.payload_version == exactly_once.CELERY else None
+        return (
+            self._queue_by_capability.get(capability)
+            if has_body or capability.payload_version == exactly_once.CELERY
+            else None
+        )
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -219,36 +223,36 @@ class App(Router, WorkerRunner):
 
     def for_each_key(self, add_handler: Callable[[str], None]) -> None:
         """Have `discover` call a function once with the id of each encryption key. Not for applications."""
-        self._keyed.note(add_handler)
+        self._per_key_handlers.register(add_handler)
 
     def add_handler(self, handler: RegisteredHandler, queue_name: str | None) -> None:
         """Let workers of a queue, or of all, run a handler. Not for applications. Raises InvalidConfiguration."""
         name = handler.capability.handler
         if len(self._registry.handlers) == CAPABILITIES_MAX:
             problem = f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task"
-            of_queues = "; each of Celery's queues takes four of them, or six with receiver.celery:Backend"
-            of_keys = "; each encryption key takes all of them once more" if configured_keys() else ""
-            raise InvalidConfiguration(problem + ("" if self.celery is None else of_queues) + of_keys)
+            queues_hint = "; each of Celery's queues takes four of them, or six with receiver.celery:Backend"
+            keys_hint = "; each encryption key takes all of them once more" if configured_keys() else ""
+            raise InvalidConfiguration(problem + ("" if self.celery is None else queues_hint) + keys_hint)
         self._registry.add(handler)
-        self._queue_of[handler.capability] = queue_name
+        self._queue_by_capability[handler.capability] = queue_name
         self._declare_type(name)
         if handler.capability.payload_version == exactly_once.CELERY:
             self._celery_names.add(name)
 
     def note_task(self, name: str, queue_name: str) -> None:
         """Record a task that the application has defined, for `served_tasks`. Not for applications."""
-        self._defined.add((name, queue_name))
+        self._defined_tasks.add((name, queue_name))
 
     def served_tasks(self) -> set[str]:
         """Return the names of the application's tasks in this process's `queues`. Not for applications.
 
         `taken` does not tell them: a framework has handlers of its own, and can run many tasks with one.
         """
-        return {name for name, queue in self._defined.copy() if self._queues is None or queue in self._queues}
+        return {name for name, queue in self._defined_tasks.copy() if self._queues is None or queue in self._queues}
 
     def add_resolution(self, name: str, function: UserFunction) -> None:
         """Name the function for a success that a person has decided on. Not for applications."""
-        self._on_resolved[name] = function
+        self._resolution_functions[name] = function
 
     def add_body(self, name: str, versions: str, body: UserFunction) -> None:
         """Name the function for the payloads that a worker hands back. Not for applications."""
@@ -265,7 +269,7 @@ class App(Router, WorkerRunner):
             return self._function_beside_end(event)
         if (versions := exactly_once.handed_back_versions(event)) is None:
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
-            resolution = self._on_resolved.get(event.handler or "") if is_resolved else None
+            resolution = self._resolution_functions.get(event.handler or "") if is_resolved else None
             return resolution or self.own_function_for(event)
         if (body := self._bodies.get((event.handler, versions))) is None and not self._ignores(event):
             raise NoRoute
@@ -287,7 +291,9 @@ class App(Router, WorkerRunner):
         if name in self._celery_names:
             return False
         functions = self._routes.get(name, self._routes.get(OTHER_TYPES, {})).values()
-        return any(one is not None for one in functions) or any(name == owner for owner, _ in self._bodies)
+        return any(function is not None for function in functions) or any(
+            name == task_name for task_name, _ in self._bodies
+        )
 
     def _function_beside_end(self, event: Event) -> UserFunction | None:
         """An end that only a later release can write waits for a process of that release."""

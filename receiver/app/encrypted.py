@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 _LIMITS: Final = Limits()
-_CAUSE: Final = ("exception", "line")
+_CAUSE_FIELDS: Final = ("exception", "line")
 """These details of a failure stay readable, because Orbit counts failed tasks by them."""
 
 
@@ -47,7 +47,7 @@ class _Payload(msgspec.Struct):
     encrypted: str
 
 
-_decode: Final = msgspec.json.Decoder(_Payload).decode
+_decode_payload: Final = msgspec.json.Decoder(_Payload).decode
 
 
 class PerKeyHandlers:
@@ -57,44 +57,44 @@ class PerKeyHandlers:
     """
 
     def __init__(self) -> None:
-        self._adders: list[Callable[[str], None]] = []
-        self._added: Counter[str] = Counter()
+        self._add_functions: list[Callable[[str], None]] = []
+        self._added_by_key: Counter[str] = Counter()
 
-    def note(self, add_handler: Callable[[str], None]) -> None:
+    def register(self, add_handler: Callable[[str], None]) -> None:
         """Note a function that adds a handler for the key with an id."""
-        self._adders.append(add_handler)
+        self._add_functions.append(add_handler)
 
     def add_missing(self) -> None:
         """Raises SettingsError."""
         try:
             for key in read_keys():
-                for add_handler in self._adders[self._added[key.id] :]:
+                for add_handler in self._add_functions[self._added_by_key[key.id] :]:
                     add_handler(key.id)
-                    self._added[key.id] += 1
+                    self._added_by_key[key.id] += 1
         except InvalidConfiguration as error:
             raise SettingsError(KEYS_SETTING, f"cannot be used: {error}") from None
 
 
 def encrypt_submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
     """Return the payload and the options that are stored. Raises InvalidRequest and InvalidConfiguration."""
-    text = _canonical(payload)
+    text = _canonical_json(payload)
     labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
-    return _stored(encrypt(text), options | {"labels": labels})
+    return _as_stored(encrypt(text), options | {"labels": labels})
 
 
 def encrypt_schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments of `OrbitClient.schedule`. They repeat, so that a restart changes no schedule."""
     options: Any = plain
-    payload, options = _stored(encrypt(_canonical(plain["payload"]), repeatable_for=plain["name"]), options)
+    payload, options = _as_stored(encrypt(_canonical_json(plain["payload"]), repeatable_for=plain["name"]), options)
     return {**options, "payload": payload}
 
 
-def _stored(ciphertext: str, options: Options) -> tuple[object, Options]:
+def _as_stored(ciphertext: str, options: Options) -> tuple[object, Options]:
     version = version_with(key_id_of(ciphertext), options.get("version", "v1"))
     return {ENCRYPTED: ciphertext}, {**options, "version": version}
 
 
-def _canonical(payload: object) -> bytes:
+def _canonical_json(payload: object) -> bytes:
     """Equal payloads must have equal digests, whatever the order of their members."""
     text = json_of(payload)
     try:
@@ -105,7 +105,7 @@ def _canonical(payload: object) -> bytes:
 
 def decrypt_payload(version: str, stored: bytes) -> bytes:
     """Return the JSON that the sender of a task with this version has given. Raises what `decrypt` raises."""
-    return stored if key_id_in(version) is None else decrypt(_decode(stored).encrypted)
+    return stored if key_id_in(version) is None else decrypt(_decode_payload(stored).encrypted)
 
 
 def read_payload(handler: RegisteredHandler, stored: bytes, labels: Mapping[str, str]) -> object:
@@ -134,11 +134,11 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else encrypt_result(value, context.task_id)
 
-    async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
+    async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
         with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
-            while is_pending(rest):
-                rest = await rest
-        return encrypt_result(rest, context.task_id)
+            while is_pending(pending):
+                pending = await pending
+        return encrypt_result(pending, context.task_id)
 
     return dataclasses.replace(handler, function=call, takes_context=True, payload=Decoder(msgspec.Raw))
 
@@ -161,7 +161,7 @@ def encrypt_failure_details(details: object) -> dict[str, object]:
     if (text := text_of(details, _LIMITS)) is None:
         return {}
     plain = msgspec.json.decode(text)
-    cause = {name: plain[name] for name in _CAUSE if name in plain} if isinstance(plain, dict) else {}
+    cause = {name: plain[name] for name in _CAUSE_FIELDS if name in plain} if isinstance(plain, dict) else {}
     return cause | encrypt_to_members(text.encode())
 
 
@@ -171,8 +171,8 @@ def encrypting_failures(task_id: str) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        for one in members(error):
-            if isinstance(one, WorkerFailure | WorkerCancelled) and one.details is not None:
+        for member in members(error):
+            if isinstance(member, WorkerFailure | WorkerCancelled) and member.details is not None:
                 with suppress(TooLarge, Unfit):  # the runner refuses such details
-                    one.details = build_result(TaskOutcome(), task_id, **encrypt_failure_details(one.details))
+                    member.details = build_result(TaskOutcome(), task_id, **encrypt_failure_details(member.details))
         raise

@@ -61,7 +61,7 @@ class _HandedBack(msgspec.Struct):
     quiet: bool = False
 
 
-_decode: Final = msgspec.json.Decoder(_HandedBack).decode
+_decode_handed_back: Final = msgspec.json.Decoder(_HandedBack).decode
 
 
 def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = False) -> dict[str, object]:
@@ -71,12 +71,12 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
     """
     result = {MARKER_KEY: f"{task_id} {versions}", "payload": payload}
     marked = result | {"quiet": True}
-    return marked if quiet and _fits(marked) else result
+    return marked if quiet and _fits_in_result(marked) else result
 
 
 def is_handed_back(task_id: str, result: str) -> bool:
     """Whether the canonical result of this task is one of `hand_back`."""
-    return result.startswith(_start_for(task_id))
+    return result.startswith(_result_prefix(task_id))
 
 
 def awaits_body(task_id: str, result: str | None) -> bool:
@@ -86,7 +86,7 @@ def awaits_body(task_id: str, result: str | None) -> bool:
     return not result.startswith(HANDED_BACK + task_id + WITH_END)
 
 
-def _start_for(task_id: str) -> str:
+def _result_prefix(task_id: str) -> str:
     return f'{{"{MARKER_KEY}":"{task_id} '
 
 
@@ -97,32 +97,32 @@ def is_hand_back_value(task_id: str, value: object) -> bool:
 
 def handed_back_versions(event: Event) -> str | None:
     """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
-    start = _start_for(event.task_id)
-    if event.result is None or not event.result.startswith(start):
+    prefix = _result_prefix(event.task_id)
+    if event.result is None or not event.result.startswith(prefix):
         return None
-    return event.result[len(start) : event.result.index('"', len(start))]
+    return event.result[len(prefix) : event.result.index('"', len(prefix))]
 
 
 def handed_back_payload(event: Event) -> bytes:
     """Return the JSON of the payload that was handed back."""
-    return bytes(_decode(event.result or "").payload)
+    return bytes(_decode_handed_back(event.result or "").payload)
 
 
 def can_skip_announcement(event: Event) -> bool:
     """Whether the worker that has handed the payload back has found that a success needs no announcement."""
-    return _decode(event.result or "").quiet
+    return _decode_handed_back(event.result or "").quiet
 
 
 def check_payload_fits(name: str, versions: str, payload: object) -> None:
     """Raise InvalidRequest if a payload cannot be handed back, because a result's limits are lower."""
-    if not _fits(hand_back("0" * 32, versions, payload)):
+    if not _fits_in_result(hand_back("0" * 32, versions, payload)):
         raise InvalidRequest(
             f"payload of {name}: with exactly_once, it must be JSON of less than {_LIMITS.result_bytes} bytes and"
             f" {_LIMITS.content_depth} levels; store the data in a table, and pass its key"
         )
 
 
-def _fits(result: object) -> bool:
+def _fits_in_result(result: object) -> bool:
     try:
         text_of(result, _LIMITS)
     except (TooLarge, Unfit):
@@ -139,12 +139,12 @@ def without_tx(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that only shows the body's other parameters, which a task's payload is checked against."""
 
     @wraps(function)
-    def shown(*_: object) -> None: ...
+    def stand_in(*_: object) -> None: ...
 
     signature = inspect.signature(function)
-    others = [one for name, one in signature.parameters.items() if name != "tx"]
-    vars(shown)["__signature__"] = signature.replace(parameters=others)
-    return shown
+    others = [parameter for name, parameter in signature.parameters.items() if name != "tx"]
+    vars(stand_in)["__signature__"] = signature.replace(parameters=others)
+    return stand_in
 
 
 def versions_of(handler: RegisteredHandler) -> str:
@@ -152,20 +152,20 @@ def versions_of(handler: RegisteredHandler) -> str:
     return f"{handler.capability.handler_version} {handler.capability.payload_version}"
 
 
-def make_worker_handler(typed: RegisteredHandler) -> RegisteredHandler:
+def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
     """Return what a worker runs instead of the body. Raises InvalidConfiguration."""
-    if typed.takes_context:
+    if handler.takes_context:
         raise InvalidConfiguration(
-            f"task {typed.capability.handler}: with exactly_once, the function takes its payload, and `tx` if it needs"
+            f"task {handler.capability.handler}: with exactly_once, the function takes its payload, and `tx` if it needs"
             " the transaction; it has no context"
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
-        encrypted.read_payload(typed, bytes(payload), context.labels)
-        return hand_back(context.task_id, versions_of(typed), payload)
+        encrypted.read_payload(handler, bytes(payload), context.labels)
+        return hand_back(context.task_id, versions_of(handler), payload)
 
     return dataclasses.replace(
-        typed,
+        handler,
         function=call,
         is_async=True,
         takes_context=True,
@@ -174,19 +174,19 @@ def make_worker_handler(typed: RegisteredHandler) -> RegisteredHandler:
     )
 
 
-def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> UserFunction:
+def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> UserFunction:
     """Return the body in the form that a receiver calls."""
     signature = inspect.signature(body)
-    names = [] if typed.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
+    payload_parameters = [] if handler.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
 
     @wraps(body)
     def call(tx: object, event: Event) -> object:
         enter_task(event.task_id, event.handler, event.labels)
-        if key_id_in(typed.capability.handler_version) is not None:
+        if key_id_in(handler.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()
-        payload = encrypted.decrypt_payload(typed.capability.handler_version, handed_back_payload(event))
-        bound.arguments.update({name: typed.read(payload, event.labels) for name in names})
+        payload = encrypted.decrypt_payload(handler.capability.handler_version, handed_back_payload(event))
+        bound.arguments.update({name: handler.read(payload, event.labels) for name in payload_parameters})
         if "tx" in signature.parameters:
             bound.arguments["tx"] = tx
         result = body(*bound.args, **bound.kwargs)

@@ -20,25 +20,31 @@ if TYPE_CHECKING:
 
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
     """Check the environment, the settings of a Django `project` or None, and the tasks of a handler that is an App."""
-    of_project = {name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)}
-    of_environment = {name: text for name in variables if (text := unless_blank(variables, name))}
-    found = [*_misspelt_settings(of_environment, of_project), *_invalid_encryption()]
+    project_settings = {
+        name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)
+    }
+    environment_settings = {name: text for name in variables if (text := unless_blank(variables, name))}
+    ignored = [*_misspelt_settings(environment_settings, project_settings), *_invalid_encryption()]
     if isinstance(handler, App):
-        checked = of_project.keys() | of_environment.keys()
+        checked = project_settings.keys() | environment_settings.keys()
         for extension in EXTENSIONS:
-            found += extension.ignored(handler, checked)
-    return found
+            ignored += extension.ignored(handler, checked)
+    return ignored
 
 
-def _misspelt_settings(of_environment: Mapping[str, str], of_project: Mapping[str, object]) -> Iterator[IgnoredSetting]:
-    given = {**of_environment, **of_project}
-    for name in sorted(given.keys() - set(SETTINGS)):
-        if (meant := similar_setting(name)) is None:
+def _misspelt_settings(
+    environment_settings: Mapping[str, str], project_settings: Mapping[str, object]
+) -> Iterator[IgnoredSetting]:
+    settings = {**environment_settings, **project_settings}
+    for name in sorted(settings.keys() - set(SETTINGS)):
+        if (intended := similar_setting(name)) is None:
             continue
         # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
-        is_passed_on = meant in given and (given[meant] or name not in of_project or not given[name])
+        is_passed_on = intended in settings and (
+            settings[intended] or name not in project_settings or not settings[name]
+        )
         if not is_passed_on:
-            yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {meant}?")
+            yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {intended}?")
 
 
 def _invalid_encryption() -> Iterator[IgnoredSetting]:

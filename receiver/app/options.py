@@ -32,12 +32,14 @@ if TYPE_CHECKING:
     from orbit.sdk import CatchUp, Overlap
     from orbit.sdk.runner.handlers import RegisteredHandler
 
-_TIMES: Final = ("cron", "every_s")
-_TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
-_OF_SCHEDULE: Final = (*_TIMING, "payload")
-_STARTS: Final = frozenset({"delay_s", "not_before"})
-_OF_WORKER: Final = ("queue_name", "retry_on", "exactly_once", "encrypted")
-_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id", "exactly_once", *after.OPTIONS})
+_TRIGGER_OPTIONS: Final = ("cron", "every_s")
+_TIMING_OPTIONS: Final = (*_TRIGGER_OPTIONS, "zone", "catch_up", "catch_up_limit", "overlap")
+_SCHEDULE_OPTIONS: Final = (*_TIMING_OPTIONS, "payload")
+_START_OPTIONS: Final = frozenset({"delay_s", "not_before"})
+_WORKER_OPTIONS: Final = ("queue_name", "retry_on", "exactly_once", "encrypted")
+_NOT_ALLOWED_AS_DEFAULTS: Final = frozenset(
+    {*_SCHEDULE_OPTIONS, "not_before", "queue_id", "exactly_once", *after.OPTIONS}
+)
 
 
 class TaskDefaults(Options, total=False):
@@ -61,17 +63,17 @@ class TaskOptions(TaskDefaults, total=False):
     payload: object
 
 
-def parse_app_defaults(given: object, where: str) -> TaskDefaults:
+def parse_app_defaults(setting: object, where: str) -> TaskDefaults:
     """Check the defaults for all tasks of an app. Raises InvalidConfiguration, which begins with `where`."""
-    if given is None:
+    if setting is None:
         return {}
-    if not isinstance(given, Mapping):
+    if not isinstance(setting, Mapping):
         example = '{"max_attempts": 3}'
-        raise InvalidConfiguration(f"{where}: must be a dict, such as {example}, not {type(given).__name__}")
-    known = TaskOptions.__annotations__.keys() - _NO_DEFAULTS
-    if unknown := given.keys() - known:
+        raise InvalidConfiguration(f"{where}: must be a dict, such as {example}, not {type(setting).__name__}")
+    known = TaskOptions.__annotations__.keys() - _NOT_ALLOWED_AS_DEFAULTS
+    if unknown := setting.keys() - known:
         raise InvalidConfiguration(f"{where}: cannot have {min(map(repr, unknown))}, only {', '.join(sorted(known))}")
-    defaults: Any = dict(given)
+    defaults: Any = dict(setting)
     try:
         submission_defaults("task", defaults)
         defaults["queue_name"] = parse_queue_name(defaults.get("queue_name"))
@@ -84,34 +86,36 @@ def parse_app_defaults(given: object, where: str) -> TaskDefaults:
 def submission_defaults(name: str, options: TaskOptions) -> Options:
     """Return the options that each submission starts with. Raises what `build_row` raises, so already at the import."""
     check_option_names(options, TaskOptions.__annotations__)
-    if of_call := options.keys() & set(after.OPTIONS):
-        raise TypeError(f"{min(of_call)} belongs in a submission, and not in @app.task")
-    defaults = cast("Options", {key: one for key, one in options.items() if key not in (*_OF_SCHEDULE, *_OF_WORKER)})
+    if misplaced := options.keys() & set(after.OPTIONS):
+        raise TypeError(f"{min(misplaced)} belongs in a submission, and not in @app.task")
+    defaults = cast(
+        "Options", {key: value for key, value in options.items() if key not in (*_SCHEDULE_OPTIONS, *_WORKER_OPTIONS)}
+    )
     build_row(name, None, "key", defaults)
     return defaults
 
 
-def merge_options(defaults: Options, given: Options) -> Options:
+def merge_options(defaults: Options, overrides: Options) -> Options:
     """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
-    if fixed := given.keys() & _OF_WORKER:
-        raise TypeError(f"{min(fixed)} is for the worker, so it belongs in @app.task, and not in a submission")
-    check_option_names(given, Options.__annotations__)
-    if any(given.get(name) is not None for name in _STARTS):
-        defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
-    return {**defaults, **given}
+    if misplaced := overrides.keys() & _WORKER_OPTIONS:
+        raise TypeError(f"{min(misplaced)} is for the worker, so it belongs in @app.task, and not in a submission")
+    check_option_names(overrides, Options.__annotations__)
+    if any(overrides.get(name) is not None for name in _START_OPTIONS):
+        defaults = cast("Options", {name: value for name, value in defaults.items() if name not in _START_OPTIONS})
+    return {**defaults, **overrides}
 
 
 def switches_schedule_off(options: TaskOptions) -> bool:
     """Whether a definition switches its schedule off, as `cron=settings.NIGHTLY` can with None."""
-    times = [options.get(name) for name in _TIMES if name in options]
-    return bool(times) and all(one is None for one in times)
+    triggers = [options.get(name) for name in _TRIGGER_OPTIONS if name in options]
+    return bool(triggers) and all(value is None for value in triggers)
 
 
 def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) -> dict[str, Any] | None:
     """Return the keyword arguments of `OrbitClient.schedule`, or None. Raises InvalidConfiguration."""
-    if not options.keys() & set(_OF_SCHEDULE) or switches_schedule_off(options):
+    if not options.keys() & set(_SCHEDULE_OPTIONS) or switches_schedule_off(options):
         return None
-    if sum(options.get(time) is not None for time in _TIMES) != 1:
+    if sum(options.get(trigger) is not None for trigger in _TRIGGER_OPTIONS) != 1:
         raise InvalidConfiguration(f"task {name}: a schedule needs either cron or every_s")
     if refused := options.keys() & {"queue_id", "not_before"}:
         raise InvalidConfiguration(f"task {name}: a schedule cannot have {min(refused)}")
@@ -123,19 +127,19 @@ def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) 
         raise InvalidConfiguration(f"task {name}: the name of a schedule has at most 64 characters") from None
     except InvalidRequest as error:
         raise InvalidConfiguration(f"{error}; give the schedule's tasks one with payload=") from None
-    submitted = {key: one for key, one in options.items() if key not in _OF_WORKER}
-    return {"name": name, "handler": name, "payload": None, **submitted}
+    schedule_options = {key: value for key, value in options.items() if key not in _WORKER_OPTIONS}
+    return {"name": name, "handler": name, "payload": None, **schedule_options}
 
 
 def _check_timing(name: str, options: TaskOptions) -> None:
     try:
-        timing = timing_of(**{key: one for key, one in options.items() if key in _TIMING})  # type: ignore[arg-type]
+        timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:
             check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
         convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
         if timing["zone"] and cron is None:
             raise InvalidRequest("zone: is only for cron")
-        if timing["zone"] and (doubt := doubt_about_zone(timing["zone"])):
-            warn(f"task {name}: {doubt}")
+        if timing["zone"] and (zone_warning := doubt_about_zone(timing["zone"])):
+            warn(f"task {name}: {zone_warning}")
     except (InvalidRequest, InvalidValue) as error:
         raise InvalidConfiguration(f"task {name}: {error}") from None

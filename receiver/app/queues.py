@@ -15,21 +15,21 @@ from orbit.sdk.usercode.standins import plain
 DEFAULT_QUEUE: Final = "default"
 
 
-def parse_queue_name(given: object) -> str:
+def parse_queue_name(value: object) -> str:
     """Read the option `queue_name`. Raises InvalidConfiguration."""
-    if given is None:
+    if value is None:
         return DEFAULT_QUEUE
-    name = _text(given, "queue_name").strip()
+    name = _to_text(value, "queue_name").strip()
     if not name or "," in name or not name.isprintable():
         raise InvalidConfiguration(f'queue_name: must be one printable name without a comma, such as "mail": {name!r}')
     return name
 
 
-def parse_queue_names(given: object) -> tuple[str, ...]:
+def parse_queue_names(value: object) -> tuple[str, ...]:
     """Read the queues of a process: a text with commas, or several such texts. Raises InvalidConfiguration."""
-    given = plain(given)
-    texts = given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
-    names = dict.fromkeys(name.strip() for text in texts for name in _text(text, "queues").split(","))
+    value = plain(value)
+    texts = value if isinstance(value, Iterable) and not isinstance(value, str | bytes) else [value]
+    names = dict.fromkeys(name.strip() for text in texts for name in _to_text(text, "queues").split(","))
     names.pop("", None)
     if not names:
         raise InvalidConfiguration("queues: name at least one, as in mail,default")
@@ -54,16 +54,16 @@ def queue_name_in_version(version: str) -> str | None:
     return version.removeprefix("queue.") if version.startswith("queue.") else None
 
 
-def check_queues_exist(wanted: Iterable[str], known: Collection[str]) -> None:
+def check_queues_exist(requested: Iterable[str], known: Collection[str]) -> None:
     """Raise InvalidConfiguration for a queue that no task has, because the tasks that were meant would just wait."""
-    for name in wanted:
+    for name in requested:
         if name not in known:
             listed = ", ".join(sorted(known))
             raise InvalidConfiguration(f"queues: no task has the queue_name {name!r}; the app's queues are: {listed}")
 
 
-def _text(given: object, option: str) -> str:
-    text = plain(given.value if isinstance(given, Enum) else given)
+def _to_text(value: object, option: str) -> str:
+    text = plain(value.value if isinstance(value, Enum) else value)
     if not isinstance(text, str):
         raise InvalidConfiguration(f'{option}: needs a str, such as "mail", not {type(text).__name__}')
     return text

@@ -35,29 +35,33 @@ class DeclaredFailure(WorkerFailure):
         self.error = error
 
 
-def parse_retry_on(given: object) -> ExceptionClasses:
+def parse_retry_on(option: object) -> ExceptionClasses:
     """Read the option: None, a class, or several. Raises InvalidConfiguration."""
-    if given is None:
+    if option is None:
         return ()
     classes: tuple[Any, ...] = (
-        tuple(given) if isinstance(given, Iterable) and not isinstance(given, str | bytes | type) else (given,)
+        tuple(option) if isinstance(option, Iterable) and not isinstance(option, str | bytes | type) else (option,)
     )
-    for one in classes:
-        if not (isinstance(one, type) and issubclass(one, Exception)):
-            what = one.__name__ if isinstance(one, type) else f"a value of the type {type(one).__name__}"
-            raise InvalidConfiguration(
-                f"retry_on: needs subclasses of Exception, as in retry_on=(ConnectionRefusedError,), not {what}"
+    for exception_class in classes:
+        if not (isinstance(exception_class, type) and issubclass(exception_class, Exception)):
+            description = (
+                exception_class.__name__
+                if isinstance(exception_class, type)
+                else f"a value of the type {type(exception_class).__name__}"
             )
-        if issubclass(one, WorkerFailure | WorkerCancelled):
             raise InvalidConfiguration(
-                f"retry_on: {one.__name__} reports an outcome itself; raise WorkerFailure(code, retryable=True)"
+                f"retry_on: needs subclasses of Exception, as in retry_on=(ConnectionRefusedError,), not {description}"
+            )
+        if issubclass(exception_class, WorkerFailure | WorkerCancelled):
+            raise InvalidConfiguration(
+                f"retry_on: {exception_class.__name__} reports an outcome itself; raise WorkerFailure(code, retryable=True)"
             )
     return classes
 
 
 def may_retry(error: BaseException, classes: ExceptionClasses) -> bool:
     """Whether an exception is of `retry_on`. A group is if all its members are."""
-    return all(is_a(one, *classes) and not is_a(one, WorkerFailure, WorkerCancelled) for one in members(error))
+    return all(is_a(member, *classes) and not is_a(member, WorkerFailure, WorkerCancelled) for member in members(error))
 
 
 def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> RegisteredHandler:
@@ -74,14 +78,14 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else value
 
-    async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
+    async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
         try:
-            while is_pending(rest):
-                rest = await rest
+            while is_pending(pending):
+                pending = await pending
         except Exception as error:
             _raise_if_declared(error, classes, handler, context)
             raise
-        return rest
+        return pending
 
     return dataclasses.replace(handler, function=call, takes_context=True)
 
@@ -90,9 +94,9 @@ def _raise_if_declared(
     error: Exception, classes: ExceptionClasses, handler: RegisteredHandler, context: TaskContext
 ) -> None:
     """Raise the failure for an exception of `retry_on`, and log it as the runner logs any other."""
-    own: list[Any] = [one for one in members(error) if is_a(one, WorkerFailure)]
-    others = [one for one in members(error) if not is_a(one, WorkerFailure)]
-    if not others or not all(may_retry(one, classes) for one in others):
+    worker_failures: list[Any] = [member for member in members(error) if is_a(member, WorkerFailure)]
+    others = [member for member in members(error) if not is_a(member, WorkerFailure)]
+    if not others or not all(may_retry(member, classes) for member in others):
         return
     trace = details(error).get("traceback")
     emit(
@@ -107,6 +111,6 @@ def _raise_if_declared(
         orbit_traceback=trace,
         exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
     )
-    if own:  # the runner only retries such a group if each of its failures allows it
-        raise ExceptionGroup("failures", [*own, DeclaredFailure(error)]) from error
+    if worker_failures:  # the runner only retries such a group if each of its failures allows it
+        raise ExceptionGroup("failures", [*worker_failures, DeclaredFailure(error)]) from error
     raise DeclaredFailure(error) from error

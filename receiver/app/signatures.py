@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.outbox.request import Options
 
-_NAME_OF_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
+_LOOKS_LIKE_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
 
 
 def make_handler(function: Callable[..., Any], name: str, version: str, payload_version: str) -> RegisteredHandler:
@@ -43,18 +43,20 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
     """
-    handler = register(_taking_payload(function), name, version, payload_version)
+    handler = register(_accepting_payload(function), name, version, payload_version)
     if handler.takes_context:
-        second = list(inspect.signature(function).parameters.values())[1]
-        if _hint(function, second.name, Any) is Any and not _NAME_OF_CONTEXT.search(second.name):
+        second_parameter = list(inspect.signature(function).parameters.values())[1]
+        if _get_type_hint(function, second_parameter.name, Any) is Any and not _LOOKS_LIKE_CONTEXT.search(
+            second_parameter.name
+        ):
             warn(
-                f"task {name}: {second.name} gets the task's context, because a task has only one payload; put"
-                f" {second.name} into the payload, or annotate it as TaskContext"
+                f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload; put"
+                f" {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
-        kind = result_type(function)
-        if handler.function is not function or not unwritable(kind):  # otherwise `register` has warned
-            _check_result_type(f"task {name}", kind)
+        return_type = result_type(function)
+        if handler.function is not function or not unwritable(return_type):  # otherwise `register` has warned
+            _check_result_type(f"task {name}", return_type)
     # Unlike a client, an app can submit no payload at all. So the default holds for every type; see `label_explicit_none`.
     default = next(iter(inspect.signature(handler.function).parameters.values())).default
     return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
@@ -101,11 +103,11 @@ def with_decoded_result(function: Callable[..., Any], task_function: Callable[..
     """Return a function for a success as a Router calls it, which is without the result."""
     if (name := _result_parameter(function)) is None:
         return function
-    if (kind := _hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
-        kind = result_type(task_function)
-    elif reason := unreadable(kind):
+    if (result_annotation := _get_type_hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
+        result_annotation = result_type(task_function)
+    elif reason := unreadable(result_annotation):
         warn(f"on_success: the type of {name} cannot be read from JSON ({reason})")
-    decode = _decoder(kind)
+    decode = _make_decoder(result_annotation)
 
     @wraps(function)
     def routed(transaction: object, event: Event) -> object:
@@ -127,7 +129,7 @@ def result_decoder(task_function: Callable[..., Any]) -> Callable[[str | None], 
 
     Raises InvalidConfiguration. The function raises msgspec.ValidationError, a ValueError, if the result does not fit.
     """
-    return _decoder(result_type(task_function))
+    return _make_decoder(result_type(task_function))
 
 
 def result_readers(task_function: Callable[..., Any], on_success: Callable[..., Any] | None) -> list[Decoder]:
@@ -135,15 +137,22 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
 
     Without either, the result is read as plain JSON. Raises TypeError for a type that cannot be read.
     """
-    kinds = []
+    annotations = []
     if on_success and (name := _result_parameter(on_success)):
-        kinds.append(_hint(on_success, name, inspect.Parameter.empty))
+        annotations.append(_get_type_hint(on_success, name, inspect.Parameter.empty))
     with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
-        kinds.append(awaited(_hint(task_function, "return", inspect.Parameter.empty)))
-    declared = [one for place, one in enumerate(kinds) if one not in (inspect.Parameter.empty, *kinds[:place])]
+        annotations.append(awaited(_get_type_hint(task_function, "return", inspect.Parameter.empty)))
+    declared = [
+        annotation
+        for index, annotation in enumerate(annotations)
+        if annotation not in (inspect.Parameter.empty, *annotations[:index])
+    ]
     # Results are read `exact`. Where a type says nothing, a float then arrives as a Decimal, which is no change and
     # slow to compare. It only matters where a type names Decimal, because a union may then choose another class.
-    return [Decoder(one, exact=Decimal in classes_in(one, inside_models=True)) for one in declared or [Any]]
+    return [
+        Decoder(annotation, exact=Decimal in classes_in(annotation, inside_models=True))
+        for annotation in declared or [Any]
+    ]
 
 
 def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
@@ -157,8 +166,8 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
             return finish(value)
         return value
 
-    async def finish(rest: Awaitable[object]) -> object:
-        return checked(await rest)
+    async def finish(pending: Awaitable[object]) -> object:
+        return checked(await pending)
 
     return dataclasses.replace(handler, function=lambda *arguments: checked(handler.function(*arguments)))
 
@@ -166,13 +175,13 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
 def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> None:
     """Warn if one of the readers would get another value. The task's work is done, so this raises no Exception."""
     try:
-        if change := _change_of(value, readers):
+        if change := _find_result_change(value, readers):
             warn(f"result of {name} would arrive changed: {change}")
     except RuntimeWarning as warning:  # a filter has made it an error
         warnings.showwarning(warning, RuntimeWarning, __file__, 0)
 
 
-def _change_of(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
+def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
     # The runner reports a value that is too large or has no JSON, and a reader one that does not fit its type.
     if value is None or size_of(value) > RESULT_BYTES_MAX:
         return None
@@ -186,29 +195,33 @@ def _change_of(value: object, readers: Callable[[], Iterable[Decoder]]) -> str |
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:
-    parameters = [one for one in inspect.signature(function).parameters.values() if one.kind < one.VAR_POSITIONAL]
+    parameters = [
+        parameter
+        for parameter in inspect.signature(function).parameters.values()
+        if parameter.kind < parameter.VAR_POSITIONAL
+    ]
     return parameters[2].name if len(parameters) == 3 else None
 
 
-def _decoder(kind: object) -> Callable[[str | None], Any]:
+def _make_decoder(annotation: object) -> Callable[[str | None], Any]:
     """Decode as `Event.result_as` does. The type is prepared once, at the first result, because that can fail."""
-    prepared = cache(lambda: Decoder(kind, exact=True))
+    prepared = cache(lambda: Decoder(annotation, exact=True))
     return lambda text: prepared().decode(text or "null")
 
 
 def result_type(task_function: Callable[..., Any]) -> Any:
     """Return the type that a function returns, or Any. Raises InvalidConfiguration if it cannot be resolved."""
-    return awaited(_hint(task_function, "return", Any))
+    return awaited(_get_type_hint(task_function, "return", Any))
 
 
-def _check_result_type(owner: str, kind: Any) -> None:
-    if reason := unwritable(kind) or unreadable(kind) or _lost_field(kind):
+def _check_result_type(owner: str, annotation: Any) -> None:
+    if reason := unwritable(annotation) or unreadable(annotation) or _find_lost_field(annotation):
         warn(f"{owner}: a result of this type cannot be stored as JSON and read again ({reason})")
 
 
-def _lost_field(kind: Any) -> str | None:
+def _find_lost_field(annotation: Any) -> str | None:
     """Name a field that a model needs, but does not find in its own JSON."""
-    models: list[Any] = [one for one in classes_in(kind, inside_models=True) if is_model(one)]
+    models: list[Any] = [cls for cls in classes_in(annotation, inside_models=True) if is_model(cls)]
     for model in models:
         for name, field in model.model_fields.items():
             if field.is_required() and (field.exclude or not keys_read(model, name)):
@@ -216,7 +229,7 @@ def _lost_field(kind: Any) -> str | None:
     return None
 
 
-def _taking_payload(function: Any) -> Callable[..., Any]:
+def _accepting_payload(function: Any) -> Callable[..., Any]:
     """Wrap a function without parameters so that it accepts the payload, which a worker always passes."""
     if not callable(function) or inspect.signature(function).parameters:
         return typing.cast("Callable[..., Any]", function)
@@ -230,7 +243,7 @@ def _taking_payload(function: Any) -> Callable[..., Any]:
     return call_async if inspect.iscoroutinefunction(called(function)) else call
 
 
-def _hint(function: Callable[..., Any], name: str, default: object) -> object:
+def _get_type_hint(function: Callable[..., Any], name: str, default: object) -> object:
     inner = inspect.unwrap(called(function))
     try:
         return hint_of(inner, name, default)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.settings import ConsumeSettings
 
-_ALWAYS: Final = (
+_REQUIRED_PERMISSIONS: Final = (
     Permission.TASKS_SUBMIT,
     Permission.WORKERS_CONNECT,
     Permission.WORKERS_CONSUME,
@@ -38,21 +38,21 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     and every result would be handled twice. Raises OrbitError, and InvalidConfiguration.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
-        granted = await _granted(client)
-        visible = not settings.subscription_id and Permission.EVENTS_READ in granted
-        first = visible and not (await client.list_subscriptions()).subscriptions
+        granted = await _read_permissions(client)
+        can_look_up = not settings.subscription_id and Permission.EVENTS_READ in granted
+        needs_subscription = can_look_up and not (await client.list_subscriptions()).subscriptions
     needed = [
-        *_ALWAYS,
-        *([Permission.EVENTS_MANAGE] if first else []),
-        *(one for extension in EXTENSIONS for one in extension.permissions(app)),
+        *_REQUIRED_PERMISSIONS,
+        *([Permission.EVENTS_MANAGE] if needs_subscription else []),
+        *(permission for extension in EXTENSIONS for permission in extension.permissions(app)),
         *([Permission.SCHEDULES_MANAGE] if any(task.schedule for task in app.tasks) else []),
     ]
-    if lacking := [with_option(one) for one in needed if one not in granted]:
+    if missing := [with_option(permission) for permission in needed if permission not in granted]:
         raise InvalidConfiguration(
-            f"the credential lacks {', '.join(lacking)}; make a new one with `orbit-admin credentials create`, and add"
+            f"the credential lacks {', '.join(missing)}; make a new one with `orbit-admin credentials create`, and add"
             " these options"
         )
-    if not first:
+    if not needs_subscription:
         return await with_subscription(settings)
     subscription_id = (await subscribe(settings)).subscription_id
     if settings.embedded:  # its user never deals with a subscription
@@ -69,23 +69,23 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
     Raises OrbitError, and InvalidConfiguration.
     """
     wanted = {task.name: task.schedule for task in app.tasks if task.schedule}
-    ended = {task.name for task in app.tasks if task.ends_schedule}
+    switched_off = {task.name for task in app.tasks if task.ends_schedule}
     async with OrbitClient(settings.url, settings.credentials) as client:
-        if not wanted and Permission.SCHEDULES_MANAGE not in await _granted(client, if_unknown=frozenset()):
+        if not wanted and Permission.SCHEDULES_MANAGE not in await _read_permissions(client, if_unknown=frozenset()):
             return
-        before = await _schedules(client)
+        existing = await _list_schedules(client)
         for name, schedule in wanted.items():
             declared = await _declare(client, schedule)
-            if name not in before:
+            if name not in existing:
                 _log.info("schedule created", name=name)
-            elif declared.updated_at != before[name].updated_at:
+            elif declared.updated_at != existing[name].updated_at:
                 _log.info("schedule changed", name=name)
-        for name, one in before.items():
+        for name, summary in existing.items():
             # An app names a schedule as its task. Others were made by hand, or by another program. A paused one is
             # kept, so that it is still paused if a later release brings it back.
-            if name in wanted or one.handler != name or one.paused:
+            if name in wanted or summary.handler != name or summary.paused:
                 continue
-            if name in ended:
+            if name in switched_off:
                 await client.delete_schedule(name)
                 _log.warning("schedule ended", name=name, reason="its task has cron=None or every_s=None")
             else:
@@ -105,20 +105,20 @@ async def _declare(client: OrbitClient, schedule: dict[str, Any]) -> Schedule:
     raise InvalidConfiguration(f"the schedule of {schedule['name']}: {reason}")
 
 
-async def _schedules(client: OrbitClient) -> dict[str, ScheduleSummary]:
-    found: dict[str, ScheduleSummary] = {}
+async def _list_schedules(client: OrbitClient) -> dict[str, ScheduleSummary]:
+    schedules: dict[str, ScheduleSummary] = {}
     after = None
     while True:
         page = await client.list_schedules(after=after)
-        found |= {one.name: one for one in page.schedules}
+        schedules |= {schedule.name: schedule for schedule in page.schedules}
         if not (after := page.next or None):
-            return found
+            return schedules
 
 
-async def _granted(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
+async def _read_permissions(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
     """Return the credential's permissions, or `if_unknown` if the node is too old to report them.
 
     By default, all permissions are then assumed: the node will refuse the first request that lacks one.
     """
-    found = await none_if_unsupported(client.get_permissions())
-    return if_unknown if found is None else frozenset(found.permissions)
+    answer = await none_if_unsupported(client.get_permissions())
+    return if_unknown if answer is None else frozenset(answer.permissions)

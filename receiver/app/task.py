@@ -104,20 +104,22 @@ class Task(Generic[T, R, F]):
         """Whether the function runs in the transaction that stores the task's result, and not in a worker."""
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
-        shown = exactly_once.without_tx(function) if self.exactly_once else function
-        typed = make_handler(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
-        self._typed = dataclasses.replace(typed, is_idempotent=options.get("idempotent") is True)
+        visible_function = exactly_once.without_tx(function) if self.exactly_once else function
+        base_handler = make_handler(
+            visible_function, name, options.get("version", "v1"), options.get("payload_version", "v1")
+        )
+        self._base_handler = dataclasses.replace(base_handler, is_idempotent=options.get("idempotent") is True)
         self._retry_on = retry_on
-        self.handler, self.body = self._forms_for(self._typed)
+        self.handler, self.body = self._build_handler_and_body(self._base_handler)
         """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""
         self._defaults = submission_defaults(name, options)
         self._check_exactly_once(options)
         self._encrypted = options.get("encrypted")
         if self._encrypted is not None:
             should_encrypt(name, self._encrypted)  # only for its check
-        self._schedule = build_schedule(name, self._typed, options)
+        self._schedule = build_schedule(name, self._base_handler, options)
         if self._schedule and options.get("payload", UNSET) is None:
-            self._schedule |= label_explicit_none(self._typed, cast("Options", self._schedule))
+            self._schedule |= label_explicit_none(self._base_handler, cast("Options", self._schedule))
         self.ends_schedule = switches_schedule_off(options)
         """Whether `receiver work` deletes a schedule of this name."""
 
@@ -133,20 +135,22 @@ class Task(Generic[T, R, F]):
 
     def for_key(self, key_id: str) -> tuple[RegisteredHandler, UserFunction | None]:
         """Return `handler` and `body` for the calls that this key has encrypted. Not for applications."""
-        handler, body = self._forms_for(encrypted.handler_for_key(self._typed, key_id))
+        handler, body = self._build_handler_and_body(encrypted.handler_for_key(self._base_handler, key_id))
         return (handler if self.exactly_once else encrypted.with_decryption(handler)), body
 
-    def _forms_for(self, typed: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
+    def _build_handler_and_body(self, base_handler: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
-            return exactly_once.make_worker_handler(typed), exactly_once.as_result_function(self._function, typed)
-        return with_retry_on(with_result_check(typed, cache(self._result_readers)), self._retry_on), None
+            return exactly_once.make_worker_handler(base_handler), exactly_once.as_result_function(
+                self._function, base_handler
+            )
+        return with_retry_on(with_result_check(base_handler, cache(self._result_readers)), self._retry_on), None
 
     def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        payload, key, options = self._prepared(payload, key, options)
+        payload, key, options = self._prepare_submission(payload, key, options)
         self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
@@ -159,7 +163,7 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        payload, key, options = self._prepared(payload, key, options)
+        payload, key, options = self._prepare_submission(payload, key, options)
         row = with_payload_comparison(build_row(self.name, payload, key, options), key)
         from receiver.outbox.statement import build_insert  # a process that submits with Django needs no SQLAlchemy
 
@@ -170,7 +174,7 @@ class Task(Generic[T, R, F]):
 
         Only Django needs no session. Raises ValueError if the stored result does not fit the function's return type.
         """
-        rows = self._read(key := str(plain(key)), session)
+        rows = self._read_progress(key := str(plain(key)), session)
         if inspect.iscoroutine(rows):
             rows.close()
             raise TypeError(f"{self.name}: with an async session, call `await task.aresult(key, session)`")
@@ -183,7 +187,7 @@ class Task(Generic[T, R, F]):
         key = str(plain(key))
         if session is None:
             rows = await self._app._aread_task(self.name, key)  # noqa: SLF001 - hidden from users only
-        elif inspect.isawaitable(rows := self._read(key, session)):
+        elif inspect.isawaitable(rows := self._read_progress(key, session)):
             rows = await rows
         return build_task_result(key, rows, self._decode)
 
@@ -192,16 +196,16 @@ class Task(Generic[T, R, F]):
 
         Only Django needs no session. Raises InvalidRequest.
         """
-        if inspect.iscoroutine(written := self._revoke(key, session)):
-            written.close()
+        if inspect.iscoroutine(pending := self._revoke(key, session)):
+            pending.close()
             raise TypeError(f"{self.name}: with an async session, call `await task.acancel(key, session)`")
 
     async def acancel(self, key: str, session: AsyncSession | AsyncConnection | Transaction | None = None) -> None:
         """`cancel` for async code. As safe to cancel as a statement of the session."""
         if session is None:
             await self._app._acancel_task(self.name, plain(key), self._defaults.get("queue_id"))  # noqa: SLF001 - hidden from users only
-        elif inspect.isawaitable(written := self._revoke(key, session)):
-            await written
+        elif inspect.isawaitable(pending := self._revoke(key, session)):
+            await pending
 
     @overload
     def on_success(self, function: Callable[[Any, Event, R], V], /) -> Callable[[Any, Event, R], V]: ...
@@ -214,32 +218,34 @@ class Task(Generic[T, R, F]):
         """
         if self.exactly_once:
             raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
-        self._route({"SUCCEEDED"}, with_decoded_result(function, self._function))
+        self._register_result_function({"SUCCEEDED"}, with_decoded_result(function, self._function))
         self._on_success = function
         return function
 
     def on_failure(self, function: Callable[[Any, Event], V], /) -> Callable[[Any, Event], V]:
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
-        self._route(set(STATES) - {"SUCCEEDED"}, function)
+        self._register_result_function(set(STATES) - {"SUCCEEDED"}, function)
         return function
 
-    def _prepared(self, payload: Any, key: str | None, given: Options) -> tuple[Any, str, Options]:
+    def _prepare_submission(self, payload: Any, key: str | None, overrides: Options) -> tuple[Any, str, Options]:
         """Check a submission, and return its payload as it is stored, its key, and all its options."""
-        options = merge_options(self._defaults, given)  # first, because a payload's fields are often passed as options
+        options = merge_options(
+            self._defaults, overrides
+        )  # first, because a payload's fields are often passed as options
         if payload is None:
-            options = label_explicit_none(self._typed, options)
+            options = label_explicit_none(self._base_handler, options)
         elif payload is UNSET:
             payload = None
-        check_payload(self.name, self._typed, payload)
+        check_payload(self.name, self._base_handler, payload)
         self._check_exactly_once(options)
         is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(key)
         key = generate_key(self.name) if key is None else key
-        typed = self._typed
+        base_handler = self._base_handler
         if is_encrypted:
             payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
-            typed = encrypted.handler_for_key(typed, configured_keys()[0].id)
+            base_handler = encrypted.handler_for_key(base_handler, configured_keys()[0].id)
         if self.exactly_once:
-            exactly_once.check_payload_fits(self.name, exactly_once.versions_of(typed), payload)
+            exactly_once.check_payload_fits(self.name, exactly_once.versions_of(base_handler), payload)
         return payload, key, options
 
     def _inherits_encryption(self, key: str | None) -> bool:
@@ -252,8 +258,8 @@ class Task(Generic[T, R, F]):
 
     def _result_readers(self) -> list[Decoder]:
         """All versions of a name share their result functions."""
-        shared = [one._on_success for one in self._app.tasks if one.name == self.name]  # noqa: SLF001 - this class
-        return result_readers(self._function, next(filter(None, shared), None))
+        success_functions = [task._on_success for task in self._app.tasks if task.name == self.name]  # noqa: SLF001 - this class
+        return result_readers(self._function, next(filter(None, success_functions), None))
 
     def _check_exactly_once(self, options: Options) -> None:
         if self.exactly_once and options.get("concurrency_key") is not None:
@@ -270,16 +276,16 @@ class Task(Generic[T, R, F]):
 
         return session.execute(build_companion_statement((revocations.INSERT, build_revocation(key, queue_id))))
 
-    def _read(self, key: str, session: Any) -> Any:
+    def _read_progress(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""
         if session is None:
             return self._app._read_task(self.name, key)  # noqa: SLF001 - hidden from users only
         if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
             raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
-        wanted = progress_parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
+        parameters = progress_parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
         from receiver.outbox.statement import PROGRESS  # a process that reads with Django needs no SQLAlchemy
 
-        return execute(PROGRESS, wanted)
+        return execute(PROGRESS, parameters)
 
     def _decode(self, event: Event) -> R:
         return self._decoder(strip_outcome(event).result)
@@ -288,11 +294,11 @@ class Task(Generic[T, R, F]):
     def _decoder(self) -> Callable[[str | None], R]:
         return (lambda _: cast("R", None)) if self.exactly_once else result_decoder(self._function)
 
-    def _route(self, states: set[str], function: Callable[..., Any]) -> None:
+    def _register_result_function(self, states: set[str], function: Callable[..., Any]) -> None:
         try:
             self._app.on(self.name, state=states)(function)
         except ValueError as error:
-            if sum(one.name == self.name for one in self._app.tasks) == 1:
+            if sum(task.name == self.name for task in self._app.tasks) == 1:
                 raise
             raise ValueError(
                 f"{error}. A result does not tell its task's version, so all versions of a name share their result"

@@ -29,42 +29,42 @@ async def running_worker(
     Whichever side ends first makes the other one drain, so that a supervisor restarts the whole process. If leaving is
     cancelled, the thread drains by itself.
     """
-    drain: Future[None] = Future()
-    hard: Future[None] = Future()
-    ended: Future[None] = Future()
-    for future in (drain, hard, ended):
+    drain_requested: Future[None] = Future()
+    stop_requested: Future[None] = Future()
+    thread_ended: Future[None] = Future()
+    for future in (drain_requested, stop_requested, thread_ended):
         future.set_running_or_notify_cancel()  # a side that stops waiting must not cancel it for the other one
 
     async def work() -> None:
-        own = Shutdown()
-        for future, event in ((drain, own.drain), (hard, own.hard)):
+        worker_shutdown = Shutdown()
+        for future, event in ((drain_requested, worker_shutdown.drain), (stop_requested, worker_shutdown.hard)):
             asyncio.wrap_future(future).add_done_callback(lambda _, event=event: event.set())  # type: ignore[misc]
         async with OrbitClient(settings.url, settings.credentials) as client:
-            await serve_until(runner, client, own, drain_s)
+            await serve_until(runner, client, worker_shutdown, drain_s)
 
     def in_thread() -> None:
         try:
-            ended.set_result(run(work()))
+            thread_ended.set_result(run(work()))
         except BaseException as error:  # noqa: BLE001 - raised again below
-            ended.set_exception(error)
+            thread_ended.set_exception(error)
 
-    async def pass_signals_on() -> None:
-        for event, future in ((shutdown.drain, drain), (shutdown.hard, hard)):
+    async def forward_signals() -> None:
+        for event, future in ((shutdown.drain, drain_requested), (shutdown.hard, stop_requested)):
             await event.wait()
             future.set_result(None)
 
     threading.Thread(target=in_thread, name="receiver-worker", daemon=True).start()
-    end = asyncio.wrap_future(ended)
-    end.add_done_callback(lambda _: shutdown.drain.set())
-    passing = asyncio.create_task(pass_signals_on(), name="receiver-worker-signals")
+    worker_ended = asyncio.wrap_future(thread_ended)
+    worker_ended.add_done_callback(lambda _: shutdown.drain.set())
+    forwarding = asyncio.create_task(forward_signals(), name="receiver-worker-signals")
     try:
         yield
     finally:
         shutdown.drain.set()
         try:
-            await asyncio.wait([end])
+            await asyncio.wait([worker_ended])
         finally:
-            passing.cancel()
-        error = end.exception()
+            forwarding.cancel()
+        error = worker_ended.exception()
     if error is not None:
         raise error

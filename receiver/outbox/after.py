@@ -18,10 +18,10 @@ from orbit.sdk.usercode.standins import plain
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.records.outbox.states import RowState
 
-KEYS_MOST: Final = 10_000
+MAX_KEYS: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
 
-_NAMED: Final = 5
+_MAX_KEYS_IN_ERROR: Final = 5
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
 
 
@@ -36,20 +36,22 @@ decode_after: Final = msgspec.json.Decoder(After).decode
 """Reads what follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
 
 
-def parse_after(key: str, given: object, any_end: object) -> After | None:
+def parse_after(key: str, option: object, any_end: object) -> After | None:
     """Read the two options of the task with this key, or return None if it need not wait. Raises InvalidRequest."""
     if any_end not in (True, False):
         raise InvalidRequest("after_any_end: must be True or False")
-    if given is None:
+    if option is None:
         return None
-    if isinstance(plain(given), str | bytes) or not isinstance(given, Iterable):
-        raise InvalidRequest(f"after: must be a list of keys, as in after=[key], not a {type(given).__name__}")
+    if isinstance(plain(option), str | bytes) or not isinstance(option, Iterable):
+        raise InvalidRequest(f"after: must be a list of keys, as in after=[key], not a {type(option).__name__}")
     try:
-        keys = dict.fromkeys(parse_key(plain(one), f"after[{number}]") for number, one in enumerate(given))
+        keys = dict.fromkeys(
+            parse_key(plain(awaited_key), f"after[{index}]") for index, awaited_key in enumerate(option)
+        )
     except InvalidValue as error:
         raise InvalidRequest(f"{error}: the key that submit() returns, or the `key` of a statement") from None
-    if len(keys) > KEYS_MOST:
-        raise InvalidRequest(f"after: has {len(keys)} keys, but at most {KEYS_MOST} are allowed; join them in stages")
+    if len(keys) > MAX_KEYS:
+        raise InvalidRequest(f"after: has {len(keys)} keys, but at most {MAX_KEYS} are allowed; join them in stages")
     if key in keys:
         raise InvalidRequest(f"after: the task {key} cannot wait for itself")
     return After(tuple(keys), bool(any_end)) if keys else None
@@ -69,16 +71,16 @@ def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
 
     A replay needs none. A restore may have removed their rows, and that must not keep a result from being stored.
     """
-    after = row["request_hex"][2 * row["request_bytes"] :]
-    return decode_after(bytes.fromhex(after)).keys if after and REPLAYED_TASK.get() is None else ()
+    after_hex = row["request_hex"][2 * row["request_bytes"] :]
+    return decode_after(bytes.fromhex(after_hex)).keys if after_hex and REPLAYED_TASK.get() is None else ()
 
 
 def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
     """Raise InvalidRequest unless the query has found all keys. So tasks cannot wait for each other in a circle."""
-    found = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
-    if unknown := [key for key in keys if key not in found]:
-        more = f" and {len(unknown) - _NAMED} more" if len(unknown) > _NAMED else ""
+    existing = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
+    if unknown := [key for key in keys if key not in existing]:
+        more = f" and {len(unknown) - _MAX_KEYS_IN_ERROR} more" if len(unknown) > _MAX_KEYS_IN_ERROR else ""
         raise InvalidRequest(
-            f"after: the outbox has no task with the key {', '.join(unknown[:_NAMED])}{more}; submit it first, to the"
+            f"after: the outbox has no task with the key {', '.join(unknown[:_MAX_KEYS_IN_ERROR])}{more}; submit it first, to the"
             " same queue"
         )

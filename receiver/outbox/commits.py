@@ -19,20 +19,20 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from receiver.outbox.poll_timer import PollTimer
 
-WAIT_S: Final = 3
+WAIT_TIMEOUT_S: Final = 3
 """The length of one wait. The server goes on with it after a receiver has stopped, so it is short."""
-AGAIN_S: Final = 30.0
+RETRY_AFTER_S: Final = 30.0
 """After a wait has failed, the relay polls by the clock for so long."""
-CONNECTIONS: Final = 9
+MIN_CONNECTIONS: Final = 9
 """Storing can use eight connections, and the wait keeps one more busy."""
-CALL_S: Final = 5.0
+CALL_TIMEOUT_S: Final = 5.0
 
-_SETTINGS: Final = sql(
+_READ_SETTINGS: Final = sql(
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('gtid_mode', 'log_bin', 'group_replication_group_name')"
 )
 _POSITION: Final = "@@GLOBAL.gtid_mode, @@server_uuid, @@GLOBAL.gtid_executed"
-_READ: Final = sql(f"SELECT {_POSITION}")
-_WAIT: Final = sql(f"SELECT WAIT_FOR_EXECUTED_GTID_SET($next, {WAIT_S}), {_POSITION}")
+_READ_POSITION: Final = sql(f"SELECT {_POSITION}")
+_WAIT_FOR_GTID: Final = sql(f"SELECT WAIT_FOR_EXECUTED_GTID_SET($next, {WAIT_TIMEOUT_S}), {_POSITION}")
 
 _log: Final = get_logger(__name__)
 
@@ -61,18 +61,18 @@ class GtidPosition(NamedTuple):
 
 async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
     """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
-    return lack_of_connections(allowance) or await _unfit_settings(lane)
+    return find_connection_shortage(allowance) or await _find_unsuitable_setting(lane)
 
 
-def lack_of_connections(allowance: Allowance) -> str | None:
+def find_connection_shortage(allowance: Allowance) -> str | None:
     """Return why a relay cannot have a connection for its waits, or None."""
-    if allowance.most < CONNECTIONS:
-        return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {CONNECTIONS} connections"
+    if allowance.most < MIN_CONNECTIONS:
+        return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {MIN_CONNECTIONS} connections"
     return "the server has had no connection left" if allowance.crowded else None
 
 
-async def _unfit_settings(lane: Lane | LanePool) -> str | None:
-    settings = dict(await lane.read(lambda tx: tx.fetch(_SETTINGS), budget_s=CALL_S))
+async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
+    settings = dict(await lane.read(lambda tx: tx.fetch(_READ_SETTINGS), budget_s=CALL_TIMEOUT_S))
     if settings.get("gtid_mode") not in {"ON", "ON_PERMISSIVE"} or settings.get("log_bin") != "ON":
         return "the server does not have both gtid_mode=ON and a binary log"
     return "the server is in a replication group" if settings.get("group_replication_group_name") else None
@@ -81,43 +81,47 @@ async def _unfit_settings(lane: Lane | LanePool) -> str | None:
 class CommitWatch:
     """Follows the server's commits for one relay. Its waits raise NotCommitted, and are safe to cancel."""
 
-    def __init__(self, activity: PollTimer) -> None:
-        self._activity = activity
+    def __init__(self, poll_timer: PollTimer) -> None:
+        self._poll_timer = poll_timer
         self._position: GtidPosition | None = None
-        self._polls_because: str | None = None
-        self._start_at = 0.0
-        self._check_at = 0.0
+        self._fallback_reason: str | None = None
+        self._retry_at = 0.0
+        self._check_settings_at = 0.0
 
     @property
-    def is_following(self) -> bool:
+    def is_watching(self) -> bool:
         """Whether it has a position to wait from."""
         return self._position is not None
 
     async def start(self, lane: Lane) -> None:
         """Follow the server from now on, unless that cannot work, or has failed a short time ago."""
-        if time.monotonic() < self._start_at:
+        if time.monotonic() < self._retry_at:
             return
-        if time.monotonic() >= self._check_at and (reason := await _unfit_settings(lane)):
+        if time.monotonic() >= self._check_settings_at and (reason := await _find_unsuitable_setting(lane)):
             self.give_up(reason)
             return
-        self._check_at = time.monotonic() + AGAIN_S
-        self._position = GtidPosition(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
+        self._check_settings_at = time.monotonic() + RETRY_AFTER_S
+        self._position = GtidPosition(
+            *(await lane.read(lambda tx: tx.fetch(_READ_POSITION), budget_s=CALL_TIMEOUT_S))[0]
+        )
 
     async def wait(self, lane: Lane) -> bool:
         """Wait for the next COMMIT, and return whether it has come. Give up unless it has the predicted number."""
         before = self._position
         assert before is not None, "`start` has found it"
-        wanted = {"next": f"{before.server}:{before.number}"}
-        ((_, *position),) = await lane.read(lambda tx: tx.fetch(_WAIT, wanted), budget_s=WAIT_S + CALL_S)
-        self._position = now = GtidPosition(*position)
-        if now.follows(before):
-            if self._polls_because is not None:
-                self._polls_because = None
+        parameters = {"next": f"{before.server}:{before.number}"}
+        ((_, *position),) = await lane.read(
+            lambda tx: tx.fetch(_WAIT_FOR_GTID, parameters), budget_s=WAIT_TIMEOUT_S + CALL_TIMEOUT_S
+        )
+        self._position = current = GtidPosition(*position)
+        if current.follows(before):
+            if self._fallback_reason is not None:
+                self._fallback_reason = None
                 _log.info("relay waits for commits again")
             return True
-        if now.gtid_mode != before.gtid_mode:
-            self.give_up(f"gtid_mode has changed to {now.gtid_mode}")
-        elif now != before:
+        if current.gtid_mode != before.gtid_mode:
+            self.give_up(f"gtid_mode has changed to {current.gtid_mode}")
+        elif current != before:
             self.give_up("the server has numbered a transaction differently than expected")
         return False
 
@@ -130,12 +134,12 @@ class CommitWatch:
     def stop(self) -> None:
         """Let the relay poll by the clock."""
         self._position = None
-        self._activity.note_watch_stopped()
+        self._poll_timer.note_watch_stopped()
 
     def give_up(self, reason: str) -> None:
-        """Stop, and do not start again for `AGAIN_S`."""
+        """Stop, and do not start again for `RETRY_AFTER_S`."""
         self.stop()
-        self._start_at = time.monotonic() + AGAIN_S
-        if reason != self._polls_because:
+        self._retry_at = time.monotonic() + RETRY_AFTER_S
+        if reason != self._fallback_reason:
             _log.info("relay polls", reason=reason)
-        self._polls_because = reason
+        self._fallback_reason = reason

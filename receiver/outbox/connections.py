@@ -26,12 +26,12 @@ ANSWER_TIMEOUT_S: Final = 2 * LOCK_TIMEOUT_S
 IS_READ_ONLY: Final = "{is_read_only}"
 """A query for `fetch` saves a round trip if it adds a row that begins with NULL under this condition."""
 
-_STALE: Final = "the server is read-only, so its rows may be out of date"
-_IDLE_MOST: Final = 8
-_idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
+_STALE_MESSAGE: Final = "the server is read-only, so its rows may be out of date"
+_MAX_IDLE: Final = 8
+_idle_connections: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
 """Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
-_SENDERS_MOST: Final = 10
-_senders: Final[dict[int, Semaphore]] = {}
+_MAX_SENDERS: Final = 10
+_sender_limits: Final[dict[int, Semaphore]] = {}
 """By process, so that a thousand greenlets do not use up MySQL's connections. A holder waits for no other pool."""
 
 
@@ -60,7 +60,7 @@ class OwnConnections(ABC):
                 self._insert(row, connection, before)
                 cursor.execute("COMMIT")
 
-        with nullcontext() if row is None else _senders.setdefault(os.getpid(), Semaphore(_SENDERS_MOST)):
+        with nullcontext() if row is None else _sender_limits.setdefault(os.getpid(), Semaphore(_MAX_SENDERS)):
             self._borrow(write)
 
     def fetch(self, query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
@@ -75,15 +75,15 @@ class OwnConnections(ABC):
         needs_primary = waits_out_outages()
 
         def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
-            must_ask, asks_itself = needs_primary or not is_new, IS_READ_ONLY in query
-            if must_ask and not asks_itself and not is_on_primary(connection):
-                raise NoPrimary(_STALE)
-            condition = read_only_condition(connection) if must_ask else "FALSE"
+            must_check_primary, query_checks_primary = needs_primary or not is_new, IS_READ_ONLY in query
+            if must_check_primary and not query_checks_primary and not is_on_primary(connection):
+                raise NoPrimary(_STALE_MESSAGE)
+            condition = read_only_condition(connection) if must_check_primary else "FALSE"
             with connection.cursor() as cursor:
                 cursor.execute(query.replace(IS_READ_ONLY, condition), values)
                 rows = list(cursor.fetchall())
-            if asks_itself and any(row[0] is None for row in rows):
-                raise NoPrimary(_STALE)
+            if query_checks_primary and any(row[0] is None for row in rows):
+                raise NoPrimary(_STALE_MESSAGE)
             return rows
 
         try:
@@ -109,13 +109,13 @@ class OwnConnections(ABC):
         After an error in `retry_on`, there is a second try with a new connection. A task keeps its key, so this also
         settles an INSERT that got no answer.
         """
-        idle = _idle.setdefault((os.getpid(), self.database), LifoQueue(_IDLE_MOST))
+        idle = _idle_connections.setdefault((os.getpid(), self.database), LifoQueue(_MAX_IDLE))
         errors: tuple[type[Exception], ...] = (*self.retry_on, NoPrimary)
-        for last in (False, True):
+        for is_last_try in (False, True):
             connection = None
             try:
                 with suppress(Empty):
-                    connection = None if last else idle.get_nowait()
+                    connection = None if is_last_try else idle.get_nowait()
                 if is_new := connection is None:
                     connection = self._connect()
                 result = use(connection, is_new)
@@ -123,7 +123,7 @@ class OwnConnections(ABC):
                     idle.put_nowait(connection)
                     connection = None
             except errors:
-                if last:
+                if is_last_try:
                     raise
             else:
                 break

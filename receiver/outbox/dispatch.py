@@ -51,59 +51,61 @@ class RelayStatus(NamedTuple):
     """The rows are all for workers with other queue names, and the next leader would get them at once."""
 
 
-def determine_role(holder: int | None, session: int | None) -> Role:
-    """Return the role of a relay whose `session` should have the lock. The poll has found it with `holder`."""
-    if holder is None:
+def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
+    """Return the role of a relay whose `session_id` should have the lock. The poll has found it with `lock_holder`."""
+    if lock_holder is None:
         return Role.NO_LEADER
-    return Role.LEADER if holder == session else Role.STANDBY
+    return Role.LEADER if lock_holder == session_id else Role.STANDBY
 
 
-def queues_with_one_sender(receivers: Sequence[str], own: str) -> set[str]:
-    """Return the values of `queue_id` whose rows only receivers of one name send. `receivers` has each name's queue.
+def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) -> set[str]:
+    """Return the values of `queue_id` whose rows only receivers of one name send. `receiver_queues` has each name's queue.
 
     Only those rows can do without a claim: Orbit knows a key for each application, and another name may have another
     one. A row without a queue could also go to another queue.
     """
-    if receivers.count(own) != 1:
+    if receiver_queues.count(own_queue_id) != 1:
         return set()
-    return {own, NO_QUEUE} if len(receivers) == 1 else {own}
+    return {own_queue_id, NO_QUEUE} if len(receiver_queues) == 1 else {own_queue_id}
 
 
 class DispatchPolicy:
     """Chooses for one relay. It remembers which rows it has left to the leader."""
 
     def __init__(self) -> None:
-        self._left: Set[str] = frozenset()
-        self._look_at = self._pass_on_at = 0.0
-        self._handed_over: Set[str] = frozenset()
+        self._skipped_keys: Set[str] = frozenset()
+        self._next_overdue_check_at = self._may_resign_at = 0.0
+        self._handed_over_keys: Set[str] = frozenset()
 
-    def choose(self, due: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
+    def choose(self, polled: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
         """Return the way for the due rows. UNCLAIMED only holds for rows that are `queues_with_one_sender`."""
-        is_handed_over = not self._handed_over.isdisjoint(due.keys)
+        is_handed_over = not self._handed_over_keys.isdisjoint(polled.keys)
         if role is Role.STANDBY:
-            is_overdue = self._has_leader_left_one(due.keys, now)
-            is_own = status.has_own_work and not is_handed_over
-            return Action.CLAIM if due.keys and (is_overdue or is_own) else Action.SKIP
-        if not due.keys:
+            is_overdue = self._has_overdue_row(polled.keys, now)
+            is_own_work = status.has_own_work and not is_handed_over
+            return Action.CLAIM if polled.keys and (is_overdue or is_own_work) else Action.SKIP
+        if not polled.keys:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
         if status.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
-            self._handed_over = due.keys
+            self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP
         if not status.can_start_task:
-            return self._choose_while_unfit(now)
-        return Action.SEND_UNCLAIMED if due.is_whole and len(due.keys) <= status.max_unclaimed else Action.CLAIM
+            return self._choose_while_busy(now)
+        return (
+            Action.SEND_UNCLAIMED if polled.is_complete and len(polled.keys) <= status.max_unclaimed else Action.CLAIM
+        )
 
-    def _choose_while_unfit(self, now: float) -> Action:
-        if now < self._pass_on_at:  # the lead has just come back, so nobody better was waiting for it
+    def _choose_while_busy(self, now: float) -> Action:
+        if now < self._may_resign_at:  # the lead has just come back, so nobody better was waiting for it
             return Action.CLAIM
-        self._pass_on_at = now + STANDBY_PAUSE_S
+        self._may_resign_at = now + STANDBY_PAUSE_S
         return Action.RESIGN_AND_CLAIM
 
-    def _has_leader_left_one(self, keys: Set[str], now: float) -> bool:
+    def _has_overdue_row(self, keys: Set[str], now: float) -> bool:
         """A leader that works marks each row within STANDBY_S."""
-        if now < self._look_at:
+        if now < self._next_overdue_check_at:
             return False
-        before, self._left, self._look_at = self._left, keys, now + STANDBY_PAUSE_S
-        return not before.isdisjoint(keys)
+        earlier_keys, self._skipped_keys, self._next_overdue_check_at = self._skipped_keys, keys, now + STANDBY_PAUSE_S
+        return not earlier_keys.isdisjoint(keys)

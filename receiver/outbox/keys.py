@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 DERIVED_PREFIX: Final = "de71bed0"
 """Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
-_DERIVED: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
+_DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 DJANGO_TASK: Final = "django.task"
 """The name of all tasks of `django.tasks`. Beside the arguments, their payload has times, which differ in a replay."""
@@ -57,12 +57,12 @@ def derive_key(text: str) -> DerivedKey:
 
 def is_derived(key: str) -> bool:
     """Whether a stored key was derived from an event."""
-    return _DERIVED.fullmatch(key) is not None
+    return _DERIVED_KEY.fullmatch(key) is not None
 
 
-def share_digest(one: str | None, other: str | None) -> bool:
+def share_digest(digests: str | None, other_digests: str | None) -> bool:
     """Whether two values of `DIGEST_LABEL` show that their tasks have the same arguments."""
-    return not set((one or "").split()).isdisjoint((other or "").split())
+    return not set((digests or "").split()).isdisjoint((other_digests or "").split())
 
 
 def has_same_arguments(replayed: SubmitTask, first: Task) -> bool:

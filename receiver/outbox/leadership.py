@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import NotCommitted
 from receiver.outbox import commits
-from receiver.outbox.commits import CALL_S, WAIT_S, CommitWatch
+from receiver.outbox.commits import CALL_TIMEOUT_S, WAIT_TIMEOUT_S, CommitWatch
 from receiver.records.access import sql
 
 if TYPE_CHECKING:
@@ -27,126 +27,131 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.outbox.poll_timer import PollTimer
 
-SILENCE_S: Final = 2 * WAIT_S
+SESSION_TIMEOUT_S: Final = 2 * WAIT_TIMEOUT_S
 """After so long, the server takes the lock from a leader that is frozen or whose host is gone."""
-UNFIT_S: Final = 1.0
+LOCK_RETRY_S: Final = 1.0
 """A relay that others would serve better does not wait in line. It looks so often whether the lock is left over."""
 
-_PREPARE: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_S}")
+_RAISE_SLOW_LOG_LIMIT: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_TIMEOUT_S}")
 """Otherwise, every idle wait could be in the server's slow query log."""
-_TAKE: Final = sql(
+_ACQUIRE_LOCK: Final = sql(
     "SELECT IF(IS_USED_LOCK($name) = CONNECTION_ID() OR GET_LOCK($name, $wait_s), CONNECTION_ID(), NULL)"
 )
-_RELEASE: Final = sql("SELECT RELEASE_LOCK($name)")
+_RELEASE_LOCK: Final = sql("SELECT RELEASE_LOCK($name)")
 _VERSION: Final = sql("SELECT VERSION()")
 
 
 class Leadership:
     """One relay's claim to the lead. It has a connection of its own, on which the leader also waits for commits.
 
-    `session` is the server's id of that connection while it has the lock. `is_fit` says whether this relay could have a
+    `session` is the server's id of that connection while it has the lock. `can_start_task` says whether this relay could have a
     task started at once.
     """
 
-    def __init__(self, lanes: LanePool, queue_id: str, activity: PollTimer, is_fit: Callable[[], bool]) -> None:
+    def __init__(
+        self, lanes: LanePool, queue_id: str, poll_timer: PollTimer, can_start_task: Callable[[], bool]
+    ) -> None:
         self._lanes = lanes
-        self._activity = activity
-        self._is_fit = is_fit
-        self.watch = CommitWatch(activity)
+        self._poll_timer = poll_timer
+        self._can_start_task = can_start_task
+        self.watch = CommitWatch(poll_timer)
         # All databases of a server share the names of locks.
-        self.name = "receiver-relay-" + hashlib.sha256(f"{lanes.database} {queue_id}".encode()).hexdigest()[:32]
-        self.session: int | None = None
-        self._prepared = 0
-        self._passing_on = asyncio.Event()
-        self._has_lost = False
+        self.lock_name = "receiver-relay-" + hashlib.sha256(f"{lanes.database} {queue_id}".encode()).hexdigest()[:32]
+        self.session_id: int | None = None
+        self._prepared_connection_id = 0
+        self._resigning = asyncio.Event()
+        self._has_lost_lock = False
 
     @property
-    def can_pass_on_now(self) -> bool:
-        """Whether `pass_on` would act at once. A wait for a COMMIT cannot be interrupted."""
-        return self._activity.holds_watch or not self.watch.is_following
+    def can_resign_now(self) -> bool:
+        """Whether `resign` would act at once. A wait for a COMMIT cannot be interrupted."""
+        return self._poll_timer.holds_watch or not self.watch.is_watching
 
-    def pass_on(self) -> None:
+    def resign(self) -> None:
         """Let a relay that waits for the lock have it."""
-        self.session = None
-        self._passing_on.set()
-        self._activity.release_watch()
+        self.session_id = None
+        self._resigning.set()
+        self._poll_timer.release_watch()
 
-    def note_lost(self, session: int) -> None:
+    def note_lost(self, session_id: int) -> None:
         """Learn that a poll has not found the lock with this session, whose connection has probably ended."""
-        if session == self.session:
-            self._has_lost = True
-            self.pass_on()
+        if session_id == self.session_id:
+            self._has_lost_lock = True
+            self.resign()
 
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
         """Take part until `draining`. Cancelling this closes the connection, which releases the lock."""
         while True:
             try:
-                reason = commits.lack_of_connections(allowance) or await self._take_part(allowance, draining)
+                reason = commits.find_connection_shortage(allowance) or await self._run_election(allowance, draining)
             except NotCommitted as error:
                 reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
-            self.session = None
+            self.session_id = None
             if draining.is_set() or reason is None:
                 await asyncio.Event().wait()  # until the drain is over
             else:
                 self.watch.give_up(reason)
-                await asyncio.sleep(commits.AGAIN_S)
+                await asyncio.sleep(commits.RETRY_AFTER_S)
 
-    async def _take_part(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
+    async def _run_election(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
         """Return why this relay cannot lead, or None after `draining`."""
-        ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_S)
+        ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
-        async with self._lanes.separate("lead", waits_s=WAIT_S, silence_s=SILENCE_S) as lane:
+        async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
             # The relay polls after each COMMIT, just when this process reads on after a COMMIT of its own. With only
             # one connection to read, an idle receiver would log in again and again.
             with allowance.keeping_one_more():
                 while not (allowance.crowded or draining.is_set()):
                     await self._step(lane, allowance)
-        return commits.lack_of_connections(allowance)
+        return commits.find_connection_shortage(allowance)
 
     async def _step(self, lane: Lane, allowance: Allowance) -> None:
-        if self._passing_on.is_set():
-            self._passing_on.clear()
-            self.session = None
-            await lane.read(lambda tx: tx.fetch(_RELEASE, {"name": self.name}), budget_s=CALL_S)
+        if self._resigning.is_set():
+            self._resigning.clear()
+            self.session_id = None
+            await lane.read(lambda tx: tx.fetch(_RELEASE_LOCK, {"name": self.lock_name}), budget_s=CALL_TIMEOUT_S)
             self.watch.stop()
-            if self._has_lost:  # behind a proxy with several servers, no poll may ever see the lock
-                self._has_lost = False
-                async with _in_use(lane, allowance):
-                    await asyncio.sleep(UNFIT_S)
-        is_new = self.session is None  # the leader before may have left rows
-        if is_new or not self.watch.is_following:
-            is_fit = self._is_fit()
-            self.session = await lane.read(lambda tx: self._take(tx, WAIT_S * is_fit), budget_s=WAIT_S + CALL_S)
-            if self.session is None:
-                async with _in_use(lane, allowance):
-                    await asyncio.sleep(0 if is_fit else UNFIT_S)
+            if self._has_lost_lock:  # behind a proxy with several servers, no poll may ever see the lock
+                self._has_lost_lock = False
+                async with _keep_in_use(lane, allowance):
+                    await asyncio.sleep(LOCK_RETRY_S)
+        is_new_leader = self.session_id is None  # the leader before may have left rows
+        if is_new_leader or not self.watch.is_watching:
+            can_start_task = self._can_start_task()
+            self.session_id = await lane.read(
+                lambda tx: self._acquire_lock(tx, WAIT_TIMEOUT_S * can_start_task),
+                budget_s=WAIT_TIMEOUT_S + CALL_TIMEOUT_S,
+            )
+            if self.session_id is None:
+                async with _keep_in_use(lane, allowance):
+                    await asyncio.sleep(0 if can_start_task else LOCK_RETRY_S)
                 return
             await self.watch.start(lane)
-            if is_new and not self.watch.is_following:
-                self._activity.note_activity()
-        has_commit = self.watch.is_following and (is_new or await self.watch.wait(lane))
-        async with _in_use(lane, allowance):
+            if is_new_leader and not self.watch.is_watching:
+                self._poll_timer.note_activity()
+        has_commit = self.watch.is_watching and (is_new_leader or await self.watch.wait(lane))
+        async with _keep_in_use(lane, allowance):
             # A busy relay may not get to a pause for long, and after SILENCE_S the server would end this session.
             with suppress(TimeoutError):
-                async with asyncio.timeout(WAIT_S):
+                async with asyncio.timeout(WAIT_TIMEOUT_S):
                     if has_commit:
-                        await self._activity.notify_commit()
-                    elif not self.watch.is_following:
-                        await self._passing_on.wait()
+                        await self._poll_timer.notify_commit()
+                    elif not self.watch.is_watching:
+                        await self._resigning.wait()
 
-    async def _take(self, transaction: Transaction, wait_s: int) -> int | None:
-        if self._prepared != transaction.connection_id:
-            await transaction.execute(_PREPARE)
-            self._prepared = transaction.connection_id
-        ((session,),) = await transaction.fetch(_TAKE, {"name": self.name, "wait_s": wait_s})
-        return None if session is None else int(session)
+    async def _acquire_lock(self, transaction: Transaction, wait_s: int) -> int | None:
+        if self._prepared_connection_id != transaction.connection_id:
+            await transaction.execute(_RAISE_SLOW_LOG_LIMIT)
+            self._prepared_connection_id = transaction.connection_id
+        ((session_id,),) = await transaction.fetch(_ACQUIRE_LOCK, {"name": self.lock_name, "wait_s": wait_s})
+        return None if session_id is None else int(session_id)
 
 
 @asynccontextmanager
-async def _in_use(lane: Lane, allowance: Allowance) -> AsyncIterator[None]:
+async def _keep_in_use(lane: Lane, allowance: Allowance) -> AsyncIterator[None]:
     """As a spare one, the lane would be closed, or take the place of a connection that the next task needs."""
-    await allowance.enter(lane, asyncio.get_running_loop().time() + CALL_S)
+    await allowance.enter(lane, asyncio.get_running_loop().time() + CALL_TIMEOUT_S)
     try:
         yield
     finally:

@@ -28,7 +28,7 @@ class OutageWaiter(NamedTuple):
     """Gets whether a try has failed. It also surrounds the first, because a silent server gives no error for long."""
 
 
-_AGAIN_S: Final = 0.5
+_RETRY_PAUSE_S: Final = 0.5
 _WAITER: Final[ContextVar[OutageWaiter | None]] = ContextVar("receiver_waiter", default=None)
 
 _log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
@@ -66,7 +66,7 @@ def retry_during_outage(call: Callable[[], T], can_repeat: Callable[[Exception],
     failure: Exception | None = None
     while True:
         with waiter.around_try(failure is not None):
-            if failure is not None and waiter.sleep(_AGAIN_S):
+            if failure is not None and waiter.sleep(_RETRY_PAUSE_S):
                 raise failure
             try:
                 return call()

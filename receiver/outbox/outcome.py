@@ -14,45 +14,51 @@ from receiver.records.outbox.states import RowState
 if TYPE_CHECKING:
     from orbit.sdk.http.tasks import SubmitResult
 
-REASON_LENGTH: Final = 500
+MAX_REASON_LENGTH: Final = 500
 
 
 DAMAGED: Final = SendResult(RowState.REFUSED, "somebody has changed the column request, so it cannot be read")
-AMBIGUOUS: Final = SendResult(
+AMBIGUOUS_QUEUE: Final = SendResult(
     RowState.REFUSED,
     "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
     " ORBIT_QUEUE_ID. After a restore or a crash, it may already have gone to its queue, and would run again in"
     " another. With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
 )
-FORGOTTEN: Final = SendResult(
+OLDER_THAN_RETENTION: Final = SendResult(
     RowState.REFUSED,
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
 )
 
-_OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
+_PERMANENT_ERRORS: Final = frozenset(
+    {ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE}
+)
 
 
-def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False, digest: str | None = None) -> SendResult:
+def classify_answer(
+    result: SubmitResult, *, is_only_task: bool, has_derived_key: bool = False, digest: str | None = None
+) -> SendResult:
     """Return the next state of a row from Orbit's answer.
 
     The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
-    waits. `alone` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
+    waits. `is_only_task` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
 
     If Orbit has the key with the same payload, that is the task, because a release may have changed its options since.
-    A `derived` key stands for its first task with any payload. `digest` is the value of its `DIGEST_LABEL`.
+    A `has_derived_key` key stands for its first task with any payload. `digest` is the value of its `DIGEST_LABEL`.
     """
     if not isinstance(result, OrbitError):
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
     if (earlier := result.earlier) is not None:
-        same = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
-        if same or derived:
-            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not same)
-    for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+        is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
+        if is_same_payload or has_derived_key:
+            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not is_same_payload)
+    is_permanent = result.code in _PERMANENT_ERRORS or (
+        is_only_task and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    )
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
         reason += "; discard it. Only if it is other work than that task, write it again with a new key"
-    return SendResult(RowState.REFUSED if for_good else RowState.WAITING, reason[:REASON_LENGTH])
+    return SendResult(RowState.REFUSED if is_permanent else RowState.WAITING, reason[:MAX_REASON_LENGTH])

@@ -33,7 +33,7 @@ STANDBY_PAUSE_S: Final = 2 * GROUP_S
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
-_ASK_WORKER_S: Final = 0.02
+_BACKLOG_CHECK_S: Final = 0.02
 
 _listeners: Final[set[Callable[[], object]]] = set()
 
@@ -56,17 +56,17 @@ class PollTimer:
         self._load = Load(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
-        self._announcement: asyncio.Future[None] | None = None
+        self._watch_released: asyncio.Future[None] | None = None
         """The watch waits for this, from its announcement until it may wait for the next COMMIT."""
-        self._has_news = False
+        self._has_new_commit = False
         """Whether a COMMIT was announced since the last poll began."""
-        self._has_found = False
+        self._has_found_rows = False
         self._is_follow_up = False
         """Whether the last poll has found rows, and whether it has come because the one before had."""
-        self._announcing = False
-        self._by_clock = False
+        self._is_watching = False
+        self._woke_by_timer = False
         """Whether the last pause has ended without an announcement."""
-        self._missed = False
+        self._watch_missed_rows = False
         """Whether the last rows were found without an announcement."""
 
     def note_activity(self) -> None:
@@ -81,30 +81,30 @@ class PollTimer:
 
     def note_rows_found(self) -> None:
         """Learn that a poll has found rows, and that they are being sent."""
-        self._found_at, self._missed = time.monotonic(), self._by_clock
-        self._has_found = True
+        self._found_at, self._watch_missed_rows = time.monotonic(), self._woke_by_timer
+        self._has_found_rows = True
 
     async def notify_commit(self) -> None:
         """Ask for a poll, because something was committed, and return when another may follow. Safe to cancel."""
-        self._announcing = self._has_news = True
-        self._announcement = asyncio.get_running_loop().create_future()
+        self._is_watching = self._has_new_commit = True
+        self._watch_released = asyncio.get_running_loop().create_future()
         self._changed.set()
-        await asyncio.shield(self._announcement)
+        await asyncio.shield(self._watch_released)
 
     @property
     def holds_watch(self) -> bool:
         """Whether `notify_commit` has not returned yet, so that no wait for a COMMIT is under way."""
-        return self._announcement is not None
+        return self._watch_released is not None
 
     def release_watch(self) -> None:
         """Let `notify_commit` return now."""
-        if self._announcement is not None:
-            self._announcement.set_result(None)
-            self._announcement = None
+        if self._watch_released is not None:
+            self._watch_released.set_result(None)
+            self._watch_released = None
 
     def note_watch_stopped(self) -> None:
         """Expect no more announcements."""
-        self._announcing = False
+        self._is_watching = False
         self._changed.set()
 
     @contextmanager
@@ -119,55 +119,57 @@ class PollTimer:
 
     async def pause(self) -> None:
         """Wait until the next poll. Safe to cancel."""
-        begun = time.monotonic()
-        await self._wait_under_load(begun)
-        has_found, self._has_found = self._has_found, False
+        started_at = time.monotonic()
+        await self._wait_during_backlog(started_at)
+        has_found_rows, self._has_found_rows = self._has_found_rows, False
         was_follow_up, self._is_follow_up = self._is_follow_up, False
-        if self._announcement is not None and not self._has_news:
-            if has_found or not was_follow_up:
-                await self._wait(begun, self._gap_s)
-            if has_found and not self._missed:
+        if self._watch_released is not None and not self._has_new_commit:
+            if has_found_rows or not was_follow_up:
+                await self._wait(started_at, self._debounce_s)
+            if has_found_rows and not self._watch_missed_rows:
                 # These rows cause commits of our own, so a wait would only return at once.
                 self._is_follow_up = True
                 return
             self.release_watch()
-        await self._wait(begun, self._pause_s)
-        self._by_clock, self._has_news = not self._has_news, False
+        await self._wait(started_at, self._pause_s)
+        self._woke_by_timer, self._has_new_commit = not self._has_new_commit, False
 
-    async def _wait(self, begun: float, length_s: Callable[[float], float]) -> None:
+    async def _wait(self, started_at: float, length_s: Callable[[float], float]) -> None:
         with suppress(TimeoutError):
-            while (left_s := begun + length_s(begun) - time.monotonic()) > 0:
+            while (remaining_s := started_at + length_s(started_at) - time.monotonic()) > 0:
                 self._changed.clear()
-                async with asyncio.timeout(left_s):
+                async with asyncio.timeout(remaining_s):
                     await self._changed.wait()
 
-    async def _wait_under_load(self, begun: float) -> None:
+    async def _wait_during_backlog(self, started_at: float) -> None:
         """The worker has another thread, so this asks it again and again."""
         while loaded := self.has_backlog():
-            left_s = begun + self._load.wait_s - time.monotonic()
-            if left_s <= 0:
+            remaining_s = started_at + self._load.wait_s - time.monotonic()
+            if remaining_s <= 0:
                 break
-            await asyncio.sleep(min(left_s, _ASK_WORKER_S))
+            await asyncio.sleep(min(remaining_s, _BACKLOG_CHECK_S))
         self._load.note(time.monotonic(), loaded=loaded)
 
-    def _gap_s(self, begun: float) -> float:
+    def _debounce_s(self, started_at: float) -> float:
         """The commits of the gap then cause one poll together."""
-        if self._missed:  # far shorter than the pause by the clock, so that an announcement can find the next row
-            return min(DEBOUNCE_S, _quarter(begun - max(self._found_at, self._written_at)) / 4)
+        if (
+            self._watch_missed_rows
+        ):  # far shorter than the pause by the clock, so that an announcement can find the next row
+            return min(DEBOUNCE_S, _idle_pause_s(started_at - max(self._found_at, self._written_at)) / 4)
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        gap_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
-        is_write_found = self._written_at < self._found_at
-        return gap_s if is_write_found else min(gap_s, _quarter(begun - self._written_at))
+        debounce_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
+        was_write_found = self._written_at < self._found_at
+        return debounce_s if was_write_found else min(debounce_s, _idle_pause_s(started_at - self._written_at))
 
-    def _pause_s(self, begun: float) -> float:
-        if self._has_news:
+    def _pause_s(self, started_at: float) -> float:
+        if self._has_new_commit:
             return 0.0
         if self.is_standby and not self.has_just_written:
             return STANDBY_PAUSE_S
-        if self._announcing and not self._missed:
+        if self._is_watching and not self._watch_missed_rows:
             return WATCHING_PAUSE_S
-        return _quarter(begun - max(self._found_at, self._written_at))
+        return _idle_pause_s(started_at - max(self._found_at, self._written_at))
 
 
-def _quarter(silence_s: float) -> float:
-    return max(MIN_PAUSE_S, min(MAX_PAUSE_S, silence_s / 4))
+def _idle_pause_s(idle_s: float) -> float:
+    return max(MIN_PAUSE_S, min(MAX_PAUSE_S, idle_s / 4))

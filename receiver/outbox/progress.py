@@ -35,11 +35,11 @@ class TaskResult(Generic[R]):
 
 def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
     """Read the rows of the query. `decode` gets the event with its result. Raises what `decode` raises."""
-    if (found := furthest_progress(rows)) is None:
+    if (progress := furthest_progress(rows)) is None:
         return None
-    state: Any = found.state.upper() if found.is_set_aside else "PENDING"
-    result = code = None
-    if found.reason != RESUBMITTED and (event := found.event) is not None:
-        state, code = event.state, event.error_code
-        result = decode(event) if state == "SUCCEEDED" and found.result is not None else None
-    return TaskResult(key=key, state=state, result=result, error_code=code, task_id=found.task_id)
+    state: Any = progress.state.upper() if progress.is_set_aside else "PENDING"
+    result = error_code = None
+    if progress.reason != RESUBMITTED and (event := progress.event) is not None:
+        state, error_code = event.state, event.error_code
+        result = decode(event) if state == "SUCCEEDED" and progress.result is not None else None
+    return TaskResult(key=key, state=state, result=result, error_code=error_code, task_id=progress.task_id)

@@ -43,11 +43,11 @@ if TYPE_CHECKING:
 
 MAX_CONCURRENT_BATCHES: Final = 2
 """How many batches are under way at once. While Orbit works on one, the database works on the other."""
-CALL_S: Final = 5.0
-LONGEST_PAUSE_S: Final = 5.0
+CALL_TIMEOUT_S: Final = 5.0
+MAX_ERROR_PAUSE_S: Final = 5.0
 """The relay's longest pause: after repeated failures, and while the table is missing or may not be read."""
-FINISH_S: Final = 1.0
-WATCH_S: Final = 1.0
+FINISH_TIMEOUT_S: Final = 1.0
+BLOCKED_CHECK_INTERVAL_S: Final = 1.0
 """While rows are blocked, the checks run at most so often without being due, to notice a cancellation."""
 
 _log: Final = get_logger(__name__)
@@ -77,27 +77,27 @@ class Relay:
         self._draining = draining
         self._check_blocked = check_blocked
         self._is_awaited = is_awaited
-        self._checking: asyncio.Task[None] | None = None
-        self._watch_at = 0.0
+        self._check_task: asyncio.Task[None] | None = None
+        self._next_check_at = 0.0
         self._queue_id = client.credentials.queue_id
-        self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
+        self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_TIMEOUT_S)
         self.poll_timer = PollTimer()
-        self.leadership = Leadership(lanes, self._queue_id, self.poll_timer, self._is_fit)
+        self.leadership = Leadership(lanes, self._queue_id, self.poll_timer, self._can_start_task)
         self.has_blocked = False
         """Whether a row waited for other tasks at the last poll. Any thread can read this."""
         self._worker: OwnWorker | None = None
-        self._marks = UnclaimedRows(partial(self._settle, is_claimed=False))
-        self._can_mark = True
-        self._chooser = DispatchPolicy()
-        self._receivers: Sequence[str] = []
-        self._receivers_until = 0.0
-        self._sending: set[asyncio.Task[None]] = set()
-        self._most = SUBMIT_MAX
-        self._claims_fully = False
+        self._unclaimed = UnclaimedRows(partial(self._record_outcomes, is_claimed=False))
+        self._can_record = True
+        self._policy = DispatchPolicy()
+        self._receiver_queues: Sequence[str] = []
+        self._receiver_queues_expire_at = 0.0
+        self._send_tasks: set[asyncio.Task[None]] = set()
+        self._batch_size = SUBMIT_MAX
+        self._was_batch_full = False
         """Whether the last batch was as large as it could be."""
-        self._failures = 0
-        self._repeat_at: dict[str, float] = {}
-        self._reason: str | None = None
+        self._failed_batches = 0
+        self._resend_at: dict[str, float] = {}
+        self._logged_reason: str | None = None
         self.submitted = 0
 
     def use_worker(self, worker: OwnWorker) -> None:
@@ -116,233 +116,239 @@ class Relay:
                 while True:
                     await self._step()
             finally:
-                running = [*self._sending, *filter(None, [self._checking])]
+                running = [*self._send_tasks, *filter(None, [self._check_task])]
                 for task in running:
                     task.cancel()
                 await asyncio.gather(*running, return_exceptions=True)
-                await self._marks.close()
+                await self._unclaimed.close()
 
     async def finish(self) -> None:
         """Give the batches that are under way a moment, so that the next instance need not wait. Safe to cancel."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(FINISH_S):
-                if self._sending:
-                    await asyncio.wait(self._sending)
-                await self._marks.flush()
+            async with asyncio.timeout(FINISH_TIMEOUT_S):
+                if self._send_tasks:
+                    await asyncio.wait(self._send_tasks)
+                await self._unclaimed.flush()
 
-    def _is_fit(self) -> bool:
+    def _can_start_task(self) -> bool:
         """Whether a task that this relay sends now can be expected to start at once."""
-        return not self._failures and (self._worker is None or self._worker.free > 0)
+        return not self._failed_batches and (self._worker is None or self._worker.free > 0)
 
     async def _step(self) -> None:
         # While Orbit fails, one batch at a time finds out when that is over.
-        if len(self._sending) >= (1 if self._failures else MAX_CONCURRENT_BATCHES):
-            await asyncio.wait(self._sending, return_when=asyncio.FIRST_COMPLETED)
-        for task in [one for one in self._sending if one.done()]:
-            self._sending.remove(task)
+        if len(self._send_tasks) >= (1 if self._failed_batches else MAX_CONCURRENT_BATCHES):
+            await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in [task for task in self._send_tasks if task.done()]:
+            self._send_tasks.remove(task)
             task.result()
         await self._back_off()
         try:
-            claimed = 0 if self._draining.is_set() else await self._poll()
-            self._claims_fully = claimed >= self._most
-            if not claimed:
-                self._failures = 0  # another instance or a person has dealt with the rows
-            if not self._claims_fully:
+            row_count = 0 if self._draining.is_set() else await self._poll()
+            self._was_batch_full = row_count >= self._batch_size
+            if not row_count:
+                self._failed_batches = 0  # another instance or a person has dealt with the rows
+            if not self._was_batch_full:
                 await self.poll_timer.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
-                self._report(f"the table receiver_outbox cannot be used: {error}")
-                await asyncio.sleep(LONGEST_PAUSE_S)
+                self._log_wait_reason(f"the table receiver_outbox cannot be used: {error}")
+                await asyncio.sleep(MAX_ERROR_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _back_off(self) -> None:
-        if self._failures:
-            await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
+        if self._failed_batches:
+            await asyncio.sleep(min(MAX_ERROR_PAUSE_S, reconnect_delay(self._failed_batches, random.random())))  # noqa: S311
 
     async def _poll(self) -> int:
         """Begin to send the rows that are due, if they are this relay's. Return their number."""
-        session = self.leadership.session
-        due = await self._read_due(leads=session is not None)
-        if due is None:
-            await asyncio.sleep(LONGEST_PAUSE_S)
+        session_id = self.leadership.session_id
+        polled = await self._read_due(is_leader=session_id is not None)
+        if polled is None:
+            await asyncio.sleep(MAX_ERROR_PAUSE_S)
             return 0
-        self.leadership.watch.note_seen(due.executed)
-        self.has_blocked = due.has_blocked
-        if due.needs_check or (due.has_blocked and time.monotonic() >= self._watch_at):
-            self._begin_checks()
-        if session is not None and due.leader != session:
-            self.leadership.note_lost(session)
-        role = determine_role(due.leader, session)
+        self.leadership.watch.note_seen(polled.executed)
+        self.has_blocked = polled.has_blocked
+        if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
+            self._start_blocked_checks()
+        if session_id is not None and polled.leader != session_id:
+            self.leadership.note_lost(session_id)
+        role = determine_role(polled.leader, session_id)
         # The lead may have come to this relay during the poll.
-        self.poll_timer.is_standby = role is Role.STANDBY and due.leader != self.leadership.session
-        action = self._chooser.choose(due, role, self._condition(due), time.monotonic())
+        self.poll_timer.is_standby = role is Role.STANDBY and polled.leader != self.leadership.session_id
+        action = self._policy.choose(polled, role, self._get_status(polled), time.monotonic())
         if action is Action.SKIP:
             return 0
-        if action is Action.SEND_UNCLAIMED and (await self._sent_by_one()).issuperset(due.queues):
-            return self._begin_unclaimed(due)
+        if action is Action.SEND_UNCLAIMED and (await self._queues_with_one_sender()).issuperset(polled.queues):
+            return self._start_unclaimed_sends(polled)
         if action in {Action.RESIGN_AND_CLAIM, Action.RESIGN_AND_SKIP}:
-            await self._marks.flush()  # or the next leader would send these rows again
-            self.leadership.pass_on()
-        return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(due)
+            await self._unclaimed.flush()  # or the next leader would send these rows again
+            self.leadership.resign()
+        return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(polled)
 
-    async def _read_due(self, *, leads: bool) -> PollResult | None:
+    async def _read_due(self, *, is_leader: bool) -> PollResult | None:
         """Return None without an outbox. The leader's poll renews the list of receivers before a task needs it."""
         poll = partial(
-            claims.poll, queue_id=self._queue_id, lock=self.leadership.name, sent=self._marks.keys, leads=leads
+            claims.poll,
+            queue_id=self._queue_id,
+            lock=self.leadership.lock_name,
+            sent=self._unclaimed.keys,
+            leads=is_leader,
         )
         now = time.monotonic()
-        if leads and self._receivers and now >= self._receivers_until - GROUP_S / 2:
-            due = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_S))
-            self._receivers, self._receivers_until = due.receivers if due else (), now + GROUP_S
-            if due is not None:  # otherwise, perhaps only `receiver_state` is missing
-                return due
-        return await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
+        if is_leader and self._receiver_queues and now >= self._receiver_queues_expire_at - GROUP_S / 2:
+            polled = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_TIMEOUT_S))
+            self._receiver_queues, self._receiver_queues_expire_at = polled.receivers if polled else (), now + GROUP_S
+            if polled is not None:  # otherwise, perhaps only `receiver_state` is missing
+                return polled
+        return await if_migrated(self._lanes.read(poll, budget_s=CALL_TIMEOUT_S))
 
-    def _condition(self, due: PollResult) -> RelayStatus:
-        rows = [row for of_queue in due.queues.values() for row in of_queue]
+    def _get_status(self, polled: PollResult) -> RelayStatus:
+        rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
         return RelayStatus(
-            can_hand_over=due.is_whole
-            and self._sender.are_for_others(rows, self._worker)
-            and self.leadership.can_pass_on_now,
-            can_start_task=self._is_fit(),
-            max_unclaimed=min(self._most, self._marks.room) if self._can_mark else 0,
-            has_own_work=self._claims_fully or self.poll_timer.has_just_written,
+            can_hand_over=polled.is_complete
+            and self._sender.are_for_other_workers(rows, self._worker)
+            and self.leadership.can_resign_now,
+            can_start_task=self._can_start_task(),
+            max_unclaimed=min(self._batch_size, self._unclaimed.free_capacity) if self._can_record else 0,
+            has_own_work=self._was_batch_full or self.poll_timer.has_just_written,
         )
 
-    async def _sent_by_one(self) -> set[str]:
+    async def _queues_with_one_sender(self) -> set[str]:
         """A new receiver leaves this relay's rows alone for longer than the list of receivers is kept."""
-        if (now := time.monotonic()) >= self._receivers_until:
-            self._receivers = await self._outbox.receiver_queues()
-            self._receivers_until = now + GROUP_S
-        return queues_with_one_sender(self._receivers, self._queue_id)
+        if (now := time.monotonic()) >= self._receiver_queues_expire_at:
+            self._receiver_queues = await self._outbox.receiver_queues()
+            self._receiver_queues_expire_at = now + GROUP_S
+        return queues_with_one_sender(self._receiver_queues, self._queue_id)
 
-    def _begin_unclaimed(self, due: PollResult) -> int:
-        for queue_id, rows in due.queues.items():
-            self._marks.expect(queue_id, rows)
-            self._begin(self._send_unclaimed(queue_id, rows))
-        return len(due.keys)
+    def _start_unclaimed_sends(self, polled: PollResult) -> int:
+        for queue_id, rows in polled.queues.items():
+            self._unclaimed.track(queue_id, rows)
+            self._start_send(self._send_unclaimed(queue_id, rows))
+        return len(polled.keys)
 
-    def _begin(self, sending: Coroutine[Any, Any, None]) -> None:
+    def _start_send(self, sending: Coroutine[Any, Any, None]) -> None:
         self.poll_timer.note_rows_found()
-        self._sending.add(asyncio.create_task(sending, name="receiver-relay"))
+        self._send_tasks.add(asyncio.create_task(sending, name="receiver-relay"))
 
-    async def _claim(self, due: PollResult) -> int:
+    async def _claim(self, polled: PollResult) -> int:
         """Begin to send a batch, unless others have taken the rows. Return the number of its rows."""
-        for queue_id in due.queues:
-            ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
-            choose = queue_id == NO_QUEUE and not ambiguous
+        for queue_id in polled.queues:
+            is_ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
+            record_queue = queue_id == NO_QUEUE and not is_ambiguous
             claim = partial(
                 claims.claim,
                 queue_id=queue_id,
                 relay_queue_id=self._queue_id,
-                record_queue=choose,
-                sent=self._marks.keys,
+                record_queue=record_queue,
+                sent=self._unclaimed.keys,
             )
             try:
-                rows = await self._lanes.run(partial(claim, most=self._most), budget_s=CALL_S)
+                rows = await self._lanes.run(partial(claim, limit=self._batch_size), budget_s=CALL_TIMEOUT_S)
             except NotCommitted as error:
                 if error.errno != LOCK_WAIT_TIMEOUT:
                     raise
-                await self._send_in_place(queue_id, claim, ambiguous)
+                await self._send_in_place(queue_id, claim, is_ambiguous)
                 continue
             if rows:
-                self._begin(self._send(queue_id, rows, ambiguous))
+                self._start_send(self._send_claimed(queue_id, rows, is_ambiguous))
                 return len(rows)
         return 0
 
-    def _begin_checks(self) -> None:
+    def _start_blocked_checks(self) -> None:
         """The checks run beside the relay, so that a large join holds up no other task."""
-        if self._checking is not None and self._checking.done():
-            self._checking.result()
-            self._checking = None
-        if self._check_blocked is None and not self._watch_at:
+        if self._check_task is not None and self._check_task.done():
+            self._check_task.result()
+            self._check_task = None
+        if self._check_blocked is None and not self._next_check_at:
             _log.warning("tasks wait in the outbox", reason="only the receiver of an App releases tasks with `after`")
-        self._watch_at = time.monotonic() + WATCH_S
-        if self._checking is None and self._check_blocked is not None:
-            self._checking = asyncio.create_task(self._check(self._check_blocked), name="receiver-joins")
+        self._next_check_at = time.monotonic() + BLOCKED_CHECK_INTERVAL_S
+        if self._check_task is None and self._check_blocked is not None:
+            self._check_task = asyncio.create_task(self._run_blocked_checks(self._check_blocked), name="receiver-joins")
 
-    async def _check(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
-        await self._marks.flush()  # a check finds a member's result through the task that its row names
+    async def _run_blocked_checks(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
+        await self._unclaimed.flush()  # a check finds a member's result through the task that its row names
         try:
             while not self._draining.is_set() and await check_blocked():
                 self.poll_timer.note_activity()
         except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
-                self._report(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
-                await asyncio.sleep(LONGEST_PAUSE_S)
+                self._log_wait_reason(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
+                await asyncio.sleep(MAX_ERROR_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _send_in_place(
-        self, queue_id: str, claim: Callable[..., Awaitable[list[DueTask]]], ambiguous: bool
+        self, queue_id: str, claim: Callable[..., Awaitable[list[DueTask]]], is_ambiguous: bool
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
         No row can record that it was submitted, so all are sent again every LEASE_S seconds. Orbit recognises the keys.
         """
-        self._report(LOCKED_REASON)
-        place = claims.InPlaceClaim(repeat=time.monotonic() >= self._repeat_at.get(queue_id, 0))
+        self._log_wait_reason(LOCKED_REASON)
+        in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))
         while not self._draining.is_set() and (
-            rows := await self._lanes.run(partial(claim, most=self._most, place=place), budget_s=CALL_S)
+            rows := await self._lanes.run(
+                partial(claim, limit=self._batch_size, in_place=in_place), budget_s=CALL_TIMEOUT_S
+            )
         ):
-            self._pace(await self._sender.send(rows, self._worker, ambiguous=ambiguous))
+            self._adjust_batch_size(await self._sender.send(rows, self._worker, is_ambiguous=is_ambiguous))
             await self._back_off()
-            place = place._replace(at=rows[-1].due_at.decode(), key=rows[-1].key)
-        if place.repeat:
-            self._repeat_at[queue_id] = time.monotonic() + LEASE_S
+            in_place = in_place._replace(at=rows[-1].due_at.decode(), key=rows[-1].key)
+        if in_place.repeat:
+            self._resend_at[queue_id] = time.monotonic() + LEASE_S
 
-    async def _send(self, queue_id: str, rows: list[DueTask], ambiguous: bool) -> None:
-        await self._settle(queue_id, await self._submit(rows, ambiguous=ambiguous), is_claimed=True)
+    async def _send_claimed(self, queue_id: str, rows: list[DueTask], is_ambiguous: bool) -> None:
+        await self._record_outcomes(queue_id, await self._submit(rows, is_ambiguous=is_ambiguous), is_claimed=True)
 
     async def _send_unclaimed(self, queue_id: str, rows: list[DueTask]) -> None:
         """The mark of a row that was not submitted cannot wait, because the row may have to be sent again."""
-        outcomes = await self._submit(rows, ambiguous=False)
-        self._marks.add(queue_id, outcomes)
+        outcomes = await self._submit(rows, is_ambiguous=False)
+        self._unclaimed.add(queue_id, outcomes)
         is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
-        if is_awaited or any(one.state is not RowState.SUBMITTED for one in outcomes.values()):
-            await self._marks.flush()
+        if is_awaited or any(outcome.state is not RowState.SUBMITTED for outcome in outcomes.values()):
+            await self._unclaimed.flush()
 
-    async def _submit(self, rows: list[DueTask], *, ambiguous: bool) -> dict[DueTask, SendResult]:
-        outcomes = await self._sender.send(rows, self._worker, ambiguous=ambiguous)
-        self._pace(outcomes)
-        self._count(outcomes)
+    async def _submit(self, rows: list[DueTask], *, is_ambiguous: bool) -> dict[DueTask, SendResult]:
+        outcomes = await self._sender.send(rows, self._worker, is_ambiguous=is_ambiguous)
+        self._adjust_batch_size(outcomes)
+        self._log_outcomes(outcomes)
         return outcomes
 
-    async def _settle(
+    async def _record_outcomes(
         self, queue_id: str, outcomes: Mapping[DueTask, SendResult], *, is_claimed: bool
     ) -> list[DueTask] | None:
         """After a failure, rows are claimed until this works again, because only a claim can get round a lock."""
-        choose = queue_id == NO_QUEUE and not is_claimed
-        settle = partial(
+        record_queue = queue_id == NO_QUEUE and not is_claimed
+        record = partial(
             claims.record_outcomes,
             queue_id=queue_id,
             outcomes=outcomes,
             relay_queue_id=self._queue_id,
-            record_queue=choose,
+            record_queue=record_queue,
         )
         try:
-            left = await retry_transient(
-                partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True
+            locked_rows = await retry_transient(
+                partial(self._lanes.run, record, budget_s=CALL_TIMEOUT_S), 2, pause_s=0.1, idempotent=True
             )
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
-            left = None
-        self._can_mark = left is not None
-        return left
+            locked_rows = None
+        self._can_record = locked_rows is not None
+        return locked_rows
 
-    def _pace(self, outcomes: dict[DueTask, SendResult]) -> None:
+    def _adjust_batch_size(self, outcomes: dict[DueTask, SendResult]) -> None:
         """Halve the batch size if the whole batch must wait, and otherwise double it.
 
         A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
         """
-        if all(one.state is RowState.WAITING for one in outcomes.values()):
-            self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
+        if all(outcome.state is RowState.WAITING for outcome in outcomes.values()):
+            self._failed_batches, self._batch_size = self._failed_batches + 1, max(1, len(outcomes) // 2)
         else:
-            self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
+            self._failed_batches, self._batch_size = 0, min(SUBMIT_MAX, 2 * self._batch_size)
 
-    def _count(self, outcomes: dict[DueTask, SendResult]) -> None:
+    def _log_outcomes(self, outcomes: dict[DueTask, SendResult]) -> None:
         """Count and log the outcomes."""
-        counts = Counter(one.state for one in outcomes.values())
+        counts = Counter(outcome.state for outcome in outcomes.values())
         self.submitted += counts[RowState.SUBMITTED]
         if counts[RowState.SUBMITTED]:
             _log.info("tasks submitted", count=counts[RowState.SUBMITTED])
@@ -350,9 +356,11 @@ class Relay:
         for row, outcome in outcomes.items() if counts[RowState.REFUSED] else ():
             if outcome.state is RowState.REFUSED:
                 _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")
-        self._report(next((one.reason for one in outcomes.values() if one.state is RowState.WAITING), None))
+        self._log_wait_reason(
+            next((outcome.reason for outcome in outcomes.values() if outcome.state is RowState.WAITING), None)
+        )
 
-    def _report(self, reason: str | None) -> None:
-        if reason not in {None, self._reason}:
+    def _log_wait_reason(self, reason: str | None) -> None:
+        if reason not in {None, self._logged_reason}:
             _log.warning("tasks wait in the outbox", reason=reason)
-        self._reason = reason
+        self._logged_reason = reason

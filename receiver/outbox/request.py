@@ -38,14 +38,14 @@ from receiver.records.revocations.rows import insert_parameters, make_target
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 
 _LIMITS: Final = Limits()
-_ANY_QUEUE: Final = "0" * 32
-_DEFAULTS: Final = MappingProxyType(
-    {name: one for name, one in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
+_PLACEHOLDER_QUEUE: Final = "0" * 32
+_DEFAULT_OPTIONS: Final = MappingProxyType(
+    {name: default for name, default in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
 )
-_TIME_LIMITS: Final = MappingProxyType(
+_OPTION_BY_TIME_LIMIT: Final = MappingProxyType(
     {"task_timeout_ms": "timeout_s", "retry.attempt_timeout_ms": "attempt_timeout_s"}
 )
-_decode: Final = msgspec.json.Decoder(SubmitTask).decode
+_decode_task: Final = msgspec.json.Decoder(SubmitTask).decode
 
 
 class Options(TypedDict, total=False):
@@ -69,23 +69,23 @@ class Options(TypedDict, total=False):
     not_before: datetime | None
 
 
-class _Compared(msgspec.Struct):
+class _ComparedFields(msgspec.Struct):
     payload: msgspec.Raw
     handler_version: str = ""
     labels: dict[str, str] | None = None
 
 
-_decode_compared: Final = msgspec.json.Decoder(_Compared).decode
+_decode_compared: Final = msgspec.json.Decoder(_ComparedFields).decode
 
 
 def build_row(
     handler: str, payload: object, key: str, options: Options, *, configured_queue: str | None = None
 ) -> dict[str, Any]:
     """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
-    given: dict[str, Any] = {**_DEFAULTS, **options}
-    queue_id = given.pop("queue_id", None)
-    awaited, any_end = given.pop("after", None), given.pop("after_any_end", False)
-    check_option_names(given, Options.__annotations__)
+    task_options: dict[str, Any] = {**_DEFAULT_OPTIONS, **options}
+    queue_id = task_options.pop("queue_id", None)
+    after_option, any_end = task_options.pop("after", None), task_options.pop("after_any_end", False)
+    check_option_names(task_options, Options.__annotations__)
     handler, key = plain(handler), plain(key)
     for name, value in (("handler", handler), ("key", key)):
         if not isinstance(cast("object", value), str):
@@ -93,17 +93,19 @@ def build_row(
     try:
         parse_key(key, "key")
         queue_id = resolve_queue_id(queue_id, configured_queue)
-        text = _written(task_of(_ANY_QUEUE, handler, payload, **given))
+        text = _encode_task(task_of(_PLACEHOLDER_QUEUE, handler, payload, **task_options))
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
         submission.check(request, document["payload"], _LIMITS)
         if refusal := submission.refusal_if_new(request):
-            raise limit_refused(_TIME_LIMITS[refusal.path]) if refusal.path in _TIME_LIMITS else refusal
+            raise (
+                limit_refused(_OPTION_BY_TIME_LIMIT[refusal.path]) if refusal.path in _OPTION_BY_TIME_LIMIT else refusal
+            )
     except InvalidJSON as error:
         raise InvalidRequest(f"payload: {error.reason}") from None
     except InvalidValue as error:
         raise InvalidRequest(str(error)) from None
-    text = b"{" + text.removeprefix(_opening(_ANY_QUEUE).encode())
+    text = b"{" + text.removeprefix(_json_prefix(_PLACEHOLDER_QUEUE).encode())
     trace = tracing.current()
     row = {
         "operation_key": key,
@@ -118,30 +120,33 @@ def build_row(
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
-    return as_blocked_row(row, after) if (after := parse_after(key, awaited, any_end)) else row
+    return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
 
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Return the values of `build_row` for an app's task with this key; `records.outbox.inserts` compares them."""
     if isinstance(key, DerivedKey):
-        if (source := REPLAYED_TASK.get()) is not None:
-            row = row | {"state": row.get("state", RowState.REFUSED.value), "reason": unchecked_reason(source)}
-        return row | _compared(b"", b"")  # every payload begins with nothing
-    length = 2 * row["request_bytes"]
-    request, after_hex = bytes.fromhex(row["request_hex"][:length]), row["request_hex"][length:]
+        if (replayed_task_id := REPLAYED_TASK.get()) is not None:
+            row = row | {
+                "state": row.get("state", RowState.REFUSED.value),
+                "reason": unchecked_reason(replayed_task_id),
+            }
+        return row | _comparison_parameters(b"", b"")  # every payload begins with nothing
+    hex_length = 2 * row["request_bytes"]
+    request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
-    written = bytes(task.payload)
+    as_written = bytes(task.payload)
     # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
-    ordered = strict.canonical(strict.parse(written, max_bytes=len(written)))
-    request = request.replace(BEFORE_PAYLOAD + written, BEFORE_PAYLOAD + ordered, 1)
+    canonical = strict.canonical(strict.parse(as_written, max_bytes=len(as_written)))
+    request = request.replace(BEFORE_PAYLOAD + as_written, BEFORE_PAYLOAD + canonical, 1)
     stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
-    return row | stored | _compared(ordered + AFTER_PAYLOAD, written + AFTER_PAYLOAD)
+    return row | stored | _comparison_parameters(canonical + AFTER_PAYLOAD, as_written + AFTER_PAYLOAD)
 
 
-def _compared(ordered: bytes, written: bytes) -> dict[str, Any]:
-    values = len(ordered), hashlib.sha256(ordered).hexdigest(), hashlib.sha256(written).hexdigest()
+def _comparison_parameters(canonical: bytes, as_written: bytes) -> dict[str, Any]:
+    values = len(canonical), hashlib.sha256(canonical).hexdigest(), hashlib.sha256(as_written).hexdigest()
     return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))
 
 
@@ -155,33 +160,33 @@ def build_revocation(key: str, queue_id: str | None, configured_queue: str | Non
         raise InvalidRequest(str(error)) from None
 
 
-def check_option_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:
+def check_option_names(options: Mapping[str, object], known: Mapping[str, object]) -> None:
     """Raise TypeError for an option that is not known."""
-    if unknown := given.keys() - known.keys():
+    if unknown := options.keys() - known.keys():
         raise TypeError(f"a task has no option {min(unknown)!r}; the options are {', '.join(sorted(known))}")
 
 
 def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
     """Read the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
     stored = without_keys(request.encode() if isinstance(request, str) else request)
-    text = _opening(queue_id or _ANY_QUEUE).encode() + stored[1:]
+    text = _json_prefix(queue_id or _PLACEHOLDER_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `build_row`; msgspec alone has no limit for nesting
-    return _decode(text)
+    return _decode_task(text)
 
 
-def _written(task: SubmitTask) -> bytes:
+def _encode_task(task: SubmitTask) -> bytes:
     """Encode a task as JSON. A value that cannot be encoded becomes null, so that validation can name its field."""
     return msgspec.json.encode(task, enc_hook=lambda _: None)
 
 
-def _opening(queue_id: str) -> str:
+def _json_prefix(queue_id: str) -> str:
     return f'{{"queue_id":"{queue_id}",'
 
 
-def resolve_queue_id(given: str | None, configured: str | None) -> str:
+def resolve_queue_id(queue_id: str | None, configured: str | None) -> str:
     """Return the id of the queue that the caller means, or NO_QUEUE. `configured` is that of Django's settings."""
-    if given is not None:
-        return typed_id(str(given), "queue_id")
+    if queue_id is not None:
+        return typed_id(str(queue_id), "queue_id")
     if (call := CURRENT_CALL.get()) is not None:
         return call.event.queue_id
     if configured := unless_blank(os.environ, QUEUE_VARIABLE) or configured:

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
 
-CALL_S: Final = 5.0
-AGAIN_S: Final = 0.5
-_TASKS_AT_ONCE: Final = 64
-_AWAITED_MOST: Final = 1000
+CALL_TIMEOUT_S: Final = 5.0
+RETRY_PAUSE_S: Final = 0.5
+_MAX_LOOKUPS_PER_QUERY: Final = 64
+_MAX_AWAITED_IDS: Final = 1000
 
 _log: Final = get_logger(__name__)
 
@@ -46,27 +46,27 @@ class RevocationReader:
     """Create it in the event loop of the lanes. `find` is for the worker's loop, which can be another one."""
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
-        self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_S)
+        self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
         self._loop = asyncio.get_running_loop()
-        self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
-        self._in_use = True
+        self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
+        self._has_revocations = True
         """Whether the table had any row at the last look."""
-        self._waiting: set[RevocationLookup] = set()
+        self._retrying: set[RevocationLookup] = set()
         """The lookups that have failed and are tried again."""
-        self.awaited: deque[str] = deque(maxlen=_AWAITED_MOST)
+        self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
         """The last result ids for which lookups have found a waiting reader. Any thread can use `in`."""
 
     @property
     def problem(self) -> str | None:
         """Why tasks wait now, for the worker's readiness."""
-        return "revocations cannot be read" if self._waiting else None
+        return "revocations cannot be read" if self._retrying else None
 
     async def start(self) -> None:
         """Learn whether the application revokes tasks at all. Safe to cancel."""
         try:
             await self._read([RevocationLookup("", (Target("key", ""),), 0)])
         except NotCommitted:
-            self._in_use = True
+            self._has_revocations = True
 
     async def find(self, lookup: RevocationLookup) -> Revocation | None:
         """Return the newest termination of a task, or else its newest revocation. Safe to cancel.
@@ -79,16 +79,16 @@ class RevocationReader:
                 try:
                     return await self._calls.call_soon(lookup)  # tasks that start together need one query
                 except NotCommitted as error:
-                    if not self._in_use:
+                    if not self._has_revocations:
                         return None
-                    if not self._waiting:
+                    if not self._retrying:
                         _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
-                    self._waiting.add(lookup)
-                await asyncio.sleep(AGAIN_S)
+                    self._retrying.add(lookup)
+                await asyncio.sleep(RETRY_PAUSE_S)
         finally:
-            self._waiting.discard(lookup)
+            self._retrying.discard(lookup)
 
-    async def _in_own_loop(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
+    async def _read_in_own_loop(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
 
     async def _read(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
@@ -96,13 +96,19 @@ class RevocationReader:
         result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
         stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
         self.awaited.extend(awaited)
-        self._in_use = stored is not None
-        return [await self._strongest(lookup, stored or []) for lookup in lookups]
+        self._has_revocations = stored is not None
+        return [await self._choose_revocation(lookup, stored or []) for lookup in lookups]
 
-    async def _strongest(self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
-        own = [revocation for target, revocation in stored if target in lookup.targets]
-        if not own:
+    async def _choose_revocation(
+        self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]
+    ) -> Revocation | None:
+        matching = [revocation for target, revocation in stored if target in lookup.targets]
+        if not matching:
             return None
         sent_at = min(filter(None, (await find_written_at(self._rows, lookup.key), lookup.sent_by)), default=None)
-        meant = [one for one in own if one.covers(sent_at, lookup.reach_s)]
-        return max(meant, key=lambda one: (one.terminate_signal is not None, one.revoked_at), default=None)
+        applicable = [revocation for revocation in matching if revocation.covers(sent_at, lookup.reach_s)]
+        return max(
+            applicable,
+            key=lambda revocation: (revocation.terminate_signal is not None, revocation.revoked_at),
+            default=None,
+        )

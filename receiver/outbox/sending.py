@@ -14,7 +14,7 @@ from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
 from receiver.outbox.keys import DJANGO_TASK, is_derived
-from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, outcome_of
+from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
 from receiver.outbox.request import decode_request
 from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.inserts import DIGEST_LABEL
@@ -60,7 +60,7 @@ class Sender:
         self._removed_until = removed_until
         self._queue_id = client.credentials.queue_id
 
-    def are_for_others(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
+    def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
         """Whether there are rows, and the worker `leaves_to_others` all of them."""
         if worker is None or not rows:
             return False
@@ -70,19 +70,25 @@ class Sender:
             return False
 
     async def send(
-        self, rows: list[DueTask], worker: OwnWorker | None, *, ambiguous: bool
+        self, rows: list[DueTask], worker: OwnWorker | None, *, is_ambiguous: bool
     ) -> dict[DueTask, SendResult]:
         """Return the outcome of each row. Safe to cancel: Orbit recognises the keys when they are sent again."""
-        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
+        outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:
-            until = await self._removed_until() if any(row.old_since for row in rows) else None
+            removed_until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
-            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=RowState.WAITING))
+            return outcomes | dict.fromkeys(
+                rows, classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
+            )
         tasks: _Tasks = {}
         for row in rows:
-            if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
-                outcomes[row] = FORGOTTEN
+            if (
+                removed_until
+                and row.old_since
+                and row.old_since.replace(tzinfo=UTC) <= parse_time(removed_until, "removed_until")
+            ):
+                outcomes[row] = OLDER_THAN_RETENTION
                 continue
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
@@ -91,12 +97,12 @@ class Sender:
                 outcomes[row] = DAMAGED
         # If some have to wait anyway, one request keeps their order, and all workers share them.
         if worker is not None and 0 < len(tasks) <= worker.free:
-            outcomes |= await self._through(worker, tasks)
-        if rest := {row: task for row, task in tasks.items() if row not in outcomes}:
-            outcomes |= await self._by_http(rest)
+            outcomes |= await self._submit_through_worker(worker, tasks)
+        if remaining := {row: task for row, task in tasks.items() if row not in outcomes}:
+            outcomes |= await self._submit_by_http(remaining)
         return outcomes
 
-    async def _through(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
+    async def _submit_through_worker(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
         """Return the outcomes of the tasks that were accepted."""
         with tracing.submission(self._queue_id):
             offers = {
@@ -106,14 +112,16 @@ class Sender:
             }
             if offers:
                 await asyncio.wait(offers.values(), timeout=OFFER_TIMEOUT_S)
-        ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
-        return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in ids.items() if task_id}
+        task_ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
+        return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
 
-    async def _by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
+    async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
             digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
-            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key), digest=digest)
+            outcomes[row] = classify_answer(
+                result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
+            )
             if digest is None and tasks[row][1].handler == DJANGO_TASK:  # Orbit has also compared the payload's times
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes

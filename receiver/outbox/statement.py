@@ -34,27 +34,27 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
     from receiver.records.outbox.inserts import CompanionWrite
 
-NOT_EXECUTED: Final = (
+NOT_EXECUTED_MESSAGE: Final = (
     "outbox.task() or statement() made a statement that was never executed: pass it to execute() of SQLAlchemy or of"
     " the handler's transaction, with await if that is async. With Django, call the task's submit(), or"
     " receiver.django.outbox.submit"
 )
 
 _NO_SUCH_SAVEPOINT: Final = 1305
-_NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest task", default=lambda: None)
+_NEWEST_GUARD: Final[ContextVar[Callable[[], _ExecutionGuard | None]]] = ContextVar("newest task", default=lambda: None)
 
 _log: Final = get_logger(__name__)
 
 
-class _Query(TextClause):
+class _ProgressQuery(TextClause):
     inherit_cache = True
 
 
-class _Before(TextClause):
+class _CompanionStatement(TextClause):
     inherit_cache = True
 
 
-PROGRESS: Final = _Query(to_named_style(progress_query()))
+PROGRESS: Final = _ProgressQuery(to_named_style(progress_query()))
 """Its parameters are `progress.parameters`."""
 
 
@@ -82,11 +82,11 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     awaited = after.required_keys(row), row["queue_id"]
-    request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
-    _NEWEST.set(weakref.ref(request))
+    guard = _ExecutionGuard(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
+    _NEWEST_GUARD.set(weakref.ref(guard))
     if call is not None:
-        call.end_callbacks.append(partial(request.require, call))
-    insert = build_core_insert(row, request.take)
+        call.end_callbacks.append(partial(guard.fail_call_if_unexecuted, call))
+    insert = build_core_insert(row, guard.provide_request_hex)
     insert.key, insert.awaited = row["operation_key"], awaited
     return insert
 
@@ -94,50 +94,50 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
 def build_companion_statement(write: CompanionWrite) -> TextClause:
     """Return a statement that goes before a task's INSERT. A session chooses its engine as it does for the task."""
     sql, values = write
-    return _Before(to_named_style(sql)).bindparams(
+    return _CompanionStatement(to_named_style(sql)).bindparams(
         **{name: value for name, value in values.items() if f"%({name})s" in sql}
     )
 
 
-class _Request:
+class _ExecutionGuard:
     """Notices whether its statement was executed, because a task that is made and dropped would be lost in silence."""
 
-    def __init__(self, text: str, file: str, line: int) -> None:
-        self._text, self._file, self._line = text, file, line
-        self._forgotten, self._excused = True, False
+    def __init__(self, request_hex: str, file: str, line: int) -> None:
+        self._request_hex, self._file, self._line = request_hex, file, line
+        self._is_unexecuted, self._is_excused = True, False
 
-    def take(self) -> str:
+    def provide_request_hex(self) -> str:
         """SQLAlchemy calls this for the value when it executes the statement."""
-        self._forgotten = False
+        self._is_unexecuted = False
         note_write()
-        return self._text
+        return self._request_hex
 
     def excuse(self) -> None:
         """Do not warn if the statement is never executed, because the application has already got a database error.
 
         A handler still fails for it, because the handler may have caught the error and gone on.
         """
-        self._excused = True
+        self._is_excused = True
 
-    def require(self, call: CallScope) -> None:
-        if self._forgotten:
-            self._forgotten = False
-            call.dbapi.fail(NotAllowed(NOT_EXECUTED))
+    def fail_call_if_unexecuted(self, call: CallScope) -> None:
+        if self._is_unexecuted:
+            self._is_unexecuted = False
+            call.dbapi.fail(NotAllowed(NOT_EXECUTED_MESSAGE))
 
     def __del__(self) -> None:
-        if self._forgotten and not self._excused:
-            _log.error("task not submitted", reason=NOT_EXECUTED, line=f"{self._file}:{self._line}")
-            warnings.warn_explicit(NOT_EXECUTED, RuntimeWarning, self._file, self._line)
+        if self._is_unexecuted and not self._is_excused:
+            _log.error("task not submitted", reason=NOT_EXECUTED_MESSAGE, line=f"{self._file}:{self._line}")
+            warnings.warn_explicit(NOT_EXECUTED_MESSAGE, RuntimeWarning, self._file, self._line)
 
 
 def excuse_newest_statement() -> None:
     """Do not warn if the caller's last statement is never executed, because the application gets an error."""
-    if request := _NEWEST.get()():
-        request.excuse()
+    if guard := _NEWEST_GUARD.get()():
+        guard.excuse()
 
 
 @event.listens_for(Engine, "handle_error")
-def _explain(context: ExceptionContext) -> None:
+def _add_advice(context: ExceptionContext) -> None:
     """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
     excuse_newest_statement()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
@@ -150,7 +150,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
     With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
     """
-    if isinstance(context.invoked_statement, TaskInsert | _Before):
+    if isinstance(context.invoked_statement, TaskInsert | _CompanionStatement):
         if not has_autocommit(context.root_connection):
             return
         # Not every driver knows of an explicit BEGIN, but only in a transaction does a savepoint outlast its statement.
@@ -166,14 +166,14 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 
 @event.listens_for(Engine, "do_execute")
-def _require_awaited(cursor: Any, _text: str, _values: object, context: Any) -> None:
+def _require_awaited_keys(cursor: Any, _text: str, _values: object, context: Any) -> None:
     """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
     if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited[0]:
         cursor.execute(query_for_keys(*insert.awaited))
         after.check_keys_exist(insert.awaited[0], cursor.fetchall())
 
 
-def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
+def _fall_back_to_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `Session.get_bind`, so that a statement for the outbox uses the session's only engine.
 
     A session with `binds` would otherwise know no engine for the outbox's table.
@@ -182,18 +182,18 @@ def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
     """
 
     @wraps(get_bind)
-    def choose(session: Any, *arguments: Any, **options: Any) -> Any:
+    def get_bind_or_only_engine(session: Any, *arguments: Any, **options: Any) -> Any:
         try:
             return get_bind(session, *arguments, **options)
         except UnboundExecutionError as error:
-            if isinstance(options.get("clause"), TaskInsert | _Before | _Query):
+            if isinstance(options.get("clause"), TaskInsert | _CompanionStatement | _ProgressQuery):
                 binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
                 if len(engines := set(binds.values())) == 1:
                     return engines.pop()
                 error.add_note('name the database of the task: execute(task, bind_arguments={"mapper": YourModel})')
             raise
 
-    return choose
+    return get_bind_or_only_engine
 
 
-Session.get_bind = _or_only_engine(Session.get_bind)  # type: ignore[method-assign]
+Session.get_bind = _fall_back_to_only_engine(Session.get_bind)  # type: ignore[method-assign]

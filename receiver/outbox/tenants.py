@@ -16,7 +16,7 @@ from orbit.runtime.settings import Environment, SettingsError, unless_blank
 
 SHARED_OUTBOX_VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
 
-_TABLE: Final = re.compile(r"\b(INTO|FROM|JOIN|UPDATE) (?=receiver_)")
+_BEFORE_TABLE_NAME: Final = re.compile(r"\b(INTO|FROM|JOIN|UPDATE) (?=receiver_)")
 _WARNING: Final = (
     "A task was written into the outbox of the database %r, but the configured database is %r, whose workers will never"
     f" run it. Set {SHARED_OUTBOX_VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a worker of its own."
@@ -30,23 +30,23 @@ def is_shared(setting: object = None) -> bool | None:
 
     The environment variable overrides the `setting` of Django.
     """
-    given = (
+    value = (
         Environment(os.environ).optional(SHARED_OUTBOX_VARIABLE)
         if unless_blank(os.environ, SHARED_OUTBOX_VARIABLE)
         else setting
     )
-    if given is None:
+    if value is None:
         return None
-    if given not in (False, True, "0", "1"):
+    if value not in (False, True, "0", "1"):
         raise SettingsError(SHARED_OUTBOX_VARIABLE, "must be 0 or 1")
-    return given in (True, "1")
+    return value in (True, "1")
 
 
 @lru_cache(256)  # each call of `once` needs the same two statements
 def qualify_tables(sql: str, database: str) -> str:
     """Return one of our own statements with a database before each of its tables."""
     quoted = database.replace("`", "``")
-    return _TABLE.sub(lambda found: f"{found[1]} `{quoted}`.", sql)
+    return _BEFORE_TABLE_NAME.sub(lambda match: f"{match[1]} `{quoted}`.", sql)
 
 
 def is_wrong_database_error(error: BaseException) -> bool:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from receiver.records.outbox.claims import DueTask, SendResult
 
-    Settle: TypeAlias = Callable[[str, Mapping[DueTask, SendResult]], Awaitable[Collection[DueTask] | None]]
+    RecordOutcomes: TypeAlias = Callable[[str, Mapping[DueTask, SendResult]], Awaitable[Collection[DueTask] | None]]
     """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""
 
 MAX_UNCLAIMED_ROWS: Final = 128
@@ -28,14 +28,14 @@ MAX_UNCLAIMED_ROWS: Final = 128
 class UnclaimedRows:
     """Use it in one event loop, and `close` it."""
 
-    def __init__(self, settle: Settle) -> None:
-        self._settle = settle
+    def __init__(self, record_outcomes: RecordOutcomes) -> None:
+        self._record_outcomes = record_outcomes
         self._sent_at: dict[tuple[str, DueTask], float] = {}
-        self._due: dict[str, dict[DueTask, SendResult]] = {}
+        self._pending: dict[str, dict[DueTask, SendResult]] = {}
         """The outcomes that wait for the next group, by the column `queue_id`."""
-        self._throttle = Throttle(self._begin)
-        self._writing: set[asyncio.Task[None]] = set()
-        self._turn = asyncio.Lock()
+        self._throttle = Throttle(self._start_write)
+        self._write_tasks: set[asyncio.Task[None]] = set()
+        self._write_lock = asyncio.Lock()
         """One write at a time, so that those which wait for a lock do not take all connections."""
 
     @property
@@ -44,52 +44,52 @@ class UnclaimedRows:
         return [row.key for _, row in self._sent_at]
 
     @property
-    def room(self) -> int:
+    def free_capacity(self) -> int:
         """How many more rows may be sent without a claim."""
         return MAX_UNCLAIMED_ROWS - len(self._sent_at)
 
-    def expect(self, queue_id: str, rows: Iterable[DueTask]) -> None:
+    def track(self, queue_id: str, rows: Iterable[DueTask]) -> None:
         """Remember rows that are about to be sent."""
         self._sent_at |= {(queue_id, row): time.monotonic() for row in rows}
 
     def add(self, queue_id: str, outcomes: Mapping[DueTask, SendResult]) -> None:
         """Have the outcomes of expected rows recorded, at once or with the next group."""
-        self._due.setdefault(queue_id, {}).update(outcomes)
+        self._pending.setdefault(queue_id, {}).update(outcomes)
         self._throttle.request(queue_id)
 
     async def flush(self) -> None:
         """Record all outcomes now. Safe to cancel: the writes go on."""
-        for queue_id in list(self._due):
-            self._begin(queue_id)
-        if self._writing:
-            await asyncio.wait(self._writing)
+        for queue_id in list(self._pending):
+            self._start_write(queue_id)
+        if self._write_tasks:
+            await asyncio.wait(self._write_tasks)
 
     async def close(self) -> None:
         """Record nothing more. The next relay sends the rows again."""
-        self._due.clear()
-        for task in self._writing:
+        self._pending.clear()
+        for task in self._write_tasks:
             task.cancel()
-        await asyncio.gather(*self._writing, return_exceptions=True)
+        await asyncio.gather(*self._write_tasks, return_exceptions=True)
 
-    def _begin(self, queue_id: str) -> None:
-        if queue_id in self._due:
+    def _start_write(self, queue_id: str) -> None:
+        if queue_id in self._pending:
             task = asyncio.create_task(self._write(queue_id), name="receiver-marks")
-            self._writing.add(task)
-            task.add_done_callback(self._writing.discard)
+            self._write_tasks.add(task)
+            task.add_done_callback(self._write_tasks.discard)
 
     async def _write(self, queue_id: str) -> None:
         """A row that the application has locked is tried with the next groups, for as long as a claim would last."""
-        again: dict[DueTask, SendResult] = {}
-        async with self._turn:
-            if not (outcomes := self._due.pop(queue_id, None)):
+        to_retry: dict[DueTask, SendResult] = {}
+        async with self._write_lock:
+            if not (outcomes := self._pending.pop(queue_id, None)):
                 return
             try:
-                locked = await self._settle(queue_id, outcomes) or ()
-                since = time.monotonic() - LEASE_S
-                again = {row: outcomes[row] for row in locked if self._sent_at[queue_id, row] > since}
+                locked = await self._record_outcomes(queue_id, outcomes) or ()
+                oldest_retried = time.monotonic() - LEASE_S
+                to_retry = {row: outcomes[row] for row in locked if self._sent_at[queue_id, row] > oldest_retried}
             finally:
-                for row in outcomes.keys() - again.keys():
+                for row in outcomes.keys() - to_retry.keys():
                     del self._sent_at[queue_id, row]
-        if again:
+        if to_retry:
             self._throttle.hold(queue_id)
-            self.add(queue_id, again)
+            self.add(queue_id, to_retry)

@@ -24,7 +24,7 @@ T = TypeVar("T")
 LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
-_DRIVERS_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
+_PYFORMAT_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
 def sql(text: str) -> Statement:
@@ -34,7 +34,7 @@ def sql(text: str) -> Statement:
 
 def pyformat_sql(text: str) -> Statement:
     """Return a statement whose parameters are written as `%(name)s`, because a sender's driver executes it too."""
-    return Statement(_DRIVERS_PARAMETER.sub("%s", text), tuple(_DRIVERS_PARAMETER.findall(text)))
+    return Statement(_PYFORMAT_PARAMETER.sub("%s", text), tuple(_PYFORMAT_PARAMETER.findall(text)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,27 +46,29 @@ class RowReader:
     budget_s: float
     tries: int = 1
 
-    async def fetch(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
+    async def fetch(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
         """Run one SELECT. An empty list of ids finds nothing."""
-        if [] in given.values():
+        if [] in parameters.values():
             return []
-        values = {name: value for name, value in self.scope.items() if name in statement.names} | given
+        values = {name: value for name, value in self.scope.items() if name in statement.names} | parameters
         read = partial(self.lane.read, lambda tx: tx.fetch(statement, values), budget_s=self.budget_s)
         return await retry_transient(read, self.tries)
 
-    async def fetch_if_migrated(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
+    async def fetch_if_migrated(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
         """Like `fetch`, but a table that is missing or hidden from the account has no rows."""
-        return await if_migrated(self.fetch(statement, **given)) or []
+        return await if_migrated(self.fetch(statement, **parameters)) or []
 
     async def now(self) -> datetime:
         """Return the time by the database's clock."""
-        found: datetime = (await self.fetch(NOW))[0][0]
-        return found
+        now_utc: datetime = (await self.fetch(NOW))[0][0]
+        return now_utc
 
-    async def pages(self, statement: Statement, most: int, **given: Parameter) -> AsyncIterator[list[tuple[Any, ...]]]:
+    async def pages(
+        self, statement: Statement, most: int, **parameters: Parameter
+    ) -> AsyncIterator[list[tuple[Any, ...]]]:
         """Run a SELECT with `$after` and `$most`, ordered by its first column, until it has no more rows."""
         after = ""
-        while rows := await self.fetch(statement, after=after, most=most, **given):
+        while rows := await self.fetch(statement, after=after, most=most, **parameters):
             yield rows
             if len(rows) < most:
                 return

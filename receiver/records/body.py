@@ -16,7 +16,7 @@ import msgspec
 from orbit.protocol.json import strict
 
 _ANY_SIZE: Final = 1 << 31
-_ADDED: Final = frozenset({"result_sha256", "kept_sha256"})
+_DIGEST_FIELDS: Final = frozenset({"result_sha256", "kept_sha256"})
 
 
 class BodyState(Enum):
@@ -27,20 +27,20 @@ class BodyState(Enum):
     CHANGED = "changed"
 
 
-class _Kept(msgspec.Struct):
+class _PrunedEvent(msgspec.Struct):
     kept_sha256: str
 
 
-_kept: Final = msgspec.json.Decoder(_Kept)
+_pruned_decoder: Final = msgspec.json.Decoder(_PrunedEvent)
 
 
 def without_result(text: str) -> str | None:
     """Return the text of a pruned event, or None if there is nothing to remove."""
-    members = strict.parse(text.encode(), max_bytes=_ANY_SIZE)
-    if not isinstance(members, dict) or "result" not in members or _ADDED & members.keys():
+    fields = strict.parse(text.encode(), max_bytes=_ANY_SIZE)
+    if not isinstance(fields, dict) or "result" not in fields or _DIGEST_FIELDS & fields.keys():
         return None
-    rest = {name: value for name, value in members.items() if name != "result"}
-    rest["result_sha256"] = _digest(strict.canonical(members["result"]))
+    rest = {name: value for name, value in fields.items() if name != "result"}
+    rest["result_sha256"] = _digest(strict.canonical(fields["result"]))
     rest["kept_sha256"] = _digest(strict.canonical(rest))
     return strict.canonical(rest).decode()
 
@@ -50,11 +50,11 @@ def classify_body(text: str, sha256: str) -> BodyState:
     if _digest(text.encode()) == sha256:
         return BodyState.WHOLE
     try:
-        kept = _kept.decode(text).kept_sha256
+        kept_sha256 = _pruned_decoder.decode(text).kept_sha256
     except msgspec.MsgspecError:
         return BodyState.CHANGED
-    rest = text.replace(f'"kept_sha256":"{kept}",', "", 1)
-    return BodyState.PRUNED if _digest(rest.encode()) == kept else BodyState.CHANGED
+    rest = text.replace(f'"kept_sha256":"{kept_sha256}",', "", 1)
+    return BodyState.PRUNED if _digest(rest.encode()) == kept_sha256 else BodyState.CHANGED
 
 
 def _digest(data: bytes) -> str:

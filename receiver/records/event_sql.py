@@ -18,16 +18,16 @@ from receiver.records.schema import TASK_OF_EVENT
 # The index by_time also begins with the scope. If MySQL chose it, it would sort the inbox for each page, or lock other
 # rows.
 _BY_ID: Final = "receiver_inbox FORCE INDEX (PRIMARY)"
-_THESE: Final = "WHERE $scope AND event_id IN ($event_ids) ORDER BY event_id"
-_NEXT: Final = "$scope AND event_id > $after ORDER BY event_id LIMIT $most"
-_ROW: Final = "event_id, event, event_sha256, applied, accepted_at"
-_SMALL_ROW: Final = "event_id, IF(LENGTH(event) > $large, NULL, event), event_sha256, applied"
+_WHERE_EVENT_IDS: Final = "WHERE $scope AND event_id IN ($event_ids) ORDER BY event_id"
+_NEXT_PAGE: Final = "$scope AND event_id > $after ORDER BY event_id LIMIT $most"
+_COLUMNS: Final = "event_id, event, event_sha256, applied, accepted_at"
+_COLUMNS_UNLESS_LARGE: Final = "event_id, IF(LENGTH(event) > $large, NULL, event), event_sha256, applied"
 
 SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
 """List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
-READ: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} {_THESE}")
-STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE}")
+READ: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} {_WHERE_EVENT_IDS}")
+STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS}")
 # For MySQL, a text with a number that does not fit into a double is not JSON.
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
@@ -38,35 +38,35 @@ KEYS_AND_TIMES: Final = sql(
     f"SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at') FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) AND JSON_VALID(event)"
 )
-_SEEN: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
-SEEN_AMONG: Final = sql(f"{_SEEN} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
+_SELECT_IDS_AND_NEWEST: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
+SEEN_AMONG: Final = sql(f"{_SELECT_IDS_AND_NEWEST} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
 SEEN_BETWEEN: Final = sql(
-    f"{_SEEN} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first AND $last"
+    f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first AND $last"
     " ORDER BY event_id LIMIT $most) AS found"
 )
 """Read the stored ids in a range as one text, and the time and id of the newest of these rows. One value costs the
 driver far less than a row for each id."""
 
-PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT} LOCK IN SHARE MODE")
+PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
 """Read a page of events. The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
-SMALL_PAGE: Final = sql(f"SELECT {_SMALL_ROW} FROM {_BY_ID} WHERE {_NEXT}")
+SMALL_PAGE: Final = sql(f"SELECT {_COLUMNS_UNLESS_LARGE} FROM {_BY_ID} WHERE {_NEXT_PAGE}")
 TASK_PAGE: Final = sql(
-    f"SELECT {_SMALL_ROW} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT}"
+    f"SELECT {_COLUMNS_UNLESS_LARGE} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT_PAGE}"
 )
 PRUNABLE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
-    f" FROM {_BY_ID} WHERE {_NEXT}"
+    f" FROM {_BY_ID} WHERE {_NEXT_PAGE}"
 )
 """Read a page of ids for a prune, each with the size of its event, or with NULL if there is nothing to prune. An event
 can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
 
-LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
-LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE SKIP LOCKED")
-MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_THESE}")
+LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS} LOCK IN SHARE MODE")
+LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_WHERE_EVENT_IDS} FOR UPDATE SKIP LOCKED")
+MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_WHERE_EVENT_IDS}")
 REMOVE_RESULT: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
 )
-REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_THESE}")
+REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_WHERE_EVENT_IDS}")
 
 INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
@@ -74,15 +74,17 @@ INDEXES: Final = sql(
 )
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
-_SEARCH: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
-TIME_RANGE: Final = sql(f"{_SEARCH} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
-NEWEST: Final = sql(f"{_SEARCH} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count")
+_SELECT_WITH_TIMEOUT: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
+TIME_RANGE: Final = sql(f"{_SELECT_WITH_TIMEOUT} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
+NEWEST: Final = sql(
+    f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count"
+)
 OLDER: Final = sql(
-    f"{_SEARCH} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
+    f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
     " AND (accepted_at < $at OR event_id < $event_id) ORDER BY accepted_at DESC, event_id DESC LIMIT $count"
 )
 COUNT_IN_PERIOD: Final = sql(
-    f"{_SEARCH} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
+    f"{_SELECT_WITH_TIMEOUT} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
 )
 _SINCE: Final = (
@@ -109,10 +111,10 @@ OLD_EVENTS: Final = sql(
 EVENTS_OF_TASK: Final = sql(
     f"SELECT event_id FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND $scope LIMIT $most"
 )
-_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
+_VALID_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 DESCRIBE: Final = sql(
-    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
-    f" JSON_VALUE({_JSON}, '$.labels.{successors.RESUBMITTED_KEY_LABEL}'), LENGTH(event)"
+    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_VALID_JSON}, '$.key'), JSON_VALUE({_VALID_JSON}, '$.retry_of'),"
+    f" JSON_VALUE({_VALID_JSON}, '$.labels.{successors.RESUBMITTED_KEY_LABEL}'), LENGTH(event)"
     f" FROM {_BY_ID} WHERE $scope AND event_id IN ($event_ids)"
 )
 

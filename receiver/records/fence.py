@@ -28,26 +28,26 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
 
 # One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
-_HIGHER: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
+_NEXT_TIME: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
 _CLUSTER: Final = "OceanBase"
 
 
-def _with_server(rest: str) -> Statement:
+def _select_with_server(rest: str) -> Statement:
     """Return a query that begins with the server's name and a number that grows.
 
     Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But no restart or new leader takes a
     commit back there. So the cluster counts as one run of one server, and its commit number orders the readings.
     """
-    of_cluster = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
-    return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=of_cluster.text)
+    for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
+    return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
 
 
-READ: Final = _with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
-READ_SERVER: Final = _with_server("")
+READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
+READ_SERVER: Final = _select_with_server("")
 CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
 RAISE: Final = sql(
-    f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_HIGHER}, {_SEEN})"
+    f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_NEXT_TIME}, {_SEEN})"
     " WHERE $scope AND raised_at >= $least AND NOT paused"
 )
 # This puts the fence back where it was, so that the next start or replay raises it above every dump.
@@ -58,7 +58,7 @@ PAUSE: Final = sql(
 RESUME: Final = sql(
     "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
     " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
-    f" ON DUPLICATE KEY UPDATE raised_at = {_HIGHER}, paused = 0"
+    f" ON DUPLICATE KEY UPDATE raised_at = {_NEXT_TIME}, paused = 0"
 )
 
 

@@ -33,7 +33,7 @@ WRITERS: Final = sql(
     " GROUP BY task_id, task_key ORDER BY task_id"
 )
 """The tasks that have written receipts. An id begins with its time, so the oldest come first."""
-_KEYS: Final = sql(
+_KEYS_WITH_RECEIPTS: Final = sql(
     f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
     f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
 )
@@ -72,11 +72,11 @@ class ReceiptWriter(NamedTuple):
 
 async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[str, str]:
     """For those of these keys that belong to successors, return the keys of their histories."""
-    found = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
-    return {key: lineage for key, lineage in found if lineage}
+    key_and_lineage = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
+    return {key: lineage for key, lineage in key_and_lineage if lineage}
 
 
 async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
     """Return those of these histories that have a receipt."""
-    pages = keyset_pages(lambda after: rows.fetch(_KEYS, keys=list(task_keys), after=after), after="")
+    pages = keyset_pages(lambda after: rows.fetch(_KEYS_WITH_RECEIPTS, keys=list(task_keys), after=after), after="")
     return {task_key async for page in pages for (task_key,) in page}

@@ -36,14 +36,14 @@ if TYPE_CHECKING:
 
 LOCK_TIMEOUT_S: Final = 10
 """How long to wait for another migration."""
-CALL_S: Final = 60.0
+CALL_TIMEOUT_S: Final = 60.0
 
-_TIMES: Final = LaneTimes(statement_s=CALL_S)
+_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
 _LOCK: Final = sql("SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), $seconds)")
-_COMMENT: Final = sql(
+_READ_COMMENT: Final = sql(
     "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
 )
-_VERSION: Final = re.compile(r"Result Inbox, version (\d{1,4})")
+_VERSION_COMMENT: Final = re.compile(r"Result Inbox, version (\d{1,4})")
 
 
 class MigrationRefused(Exception):
@@ -68,11 +68,11 @@ class MigrationStep(NamedTuple):
 def _read_steps() -> Iterator[MigrationStep]:
     """Yield a step for each file in `migrations/`. Its name begins with its version, and it creates one table."""
     for file in resources.files("receiver.records").joinpath("migrations").iterdir():
-        if named := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
+        if match := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
             (text,) = statements_in(file.read_text(encoding="utf-8"))
             table = metadata.tables[table_created_by(text)]
             statement = Statement(text.removesuffix(";").replace("%", "%%"))
-            yield MigrationStep(int(named[1]), f"create the table {table.name}", statement, shapes_of(table))
+            yield MigrationStep(int(match[1]), f"create the table {table.name}", statement, shapes_of(table))
 
 
 def table_created_by(text: str) -> str:
@@ -93,20 +93,22 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
     first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
     """
     async with Lane(dsn, _TIMES, name="receiver-migrate") as lane:
-        done: list[MigrationStep] = []
+        applied: list[MigrationStep] = []
         while True:
-            version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
-            left = [step for step in steps if step.version > version]
+            version = await lane.read(
+                lambda tx: _check_and_read_version(tx, steps, lock=not check), budget_s=CALL_TIMEOUT_S
+            )
+            missing = [step for step in steps if step.version > version]
             if check:
-                return left
-            if not left:
+                return missing
+            if not missing:
                 await lane.hang_up()  # a refused index drops the connection, and OceanBase would then keep the lock
                 await _add_indexes(lane)
-                return done
-            if done and left[0] is done[-1]:
-                raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
-            await execute_ddl(lane, left[0].statement, budget_s=CALL_S)
-            done.append(left[0])
+                return applied
+            if applied and missing[0] is applied[-1]:
+                raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
+            await execute_ddl(lane, missing[0].statement, budget_s=CALL_TIMEOUT_S)
+            applied.append(missing[0])
 
 
 async def _add_indexes(lane: Lane) -> None:
@@ -116,7 +118,7 @@ async def _add_indexes(lane: Lane) -> None:
     """
     for index in receiver_quarantine.indexes:
         with suppress(DatabaseError):  # the index exists, or the account may not create it
-            await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_S)
+            await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_TIMEOUT_S)
 
 
 async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
@@ -125,7 +127,7 @@ async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> N
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
-async def _examine(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
+async def _check_and_read_version(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
     """Return the version of the tables. Raises MigrationRefused if they are not as this version has them."""
     if lock:
         # A connection that has the lock gets it again. So this also works after the lane had to connect again.
@@ -133,19 +135,19 @@ async def _examine(transaction: Transaction, steps: Sequence[MigrationStep], *, 
         if not locked:
             raise MigrationRefused("another migration of this database is still running; wait until it has ended")
     version = await _read_version(transaction)
-    wanted = dict(SHAPES)
+    expected = dict(SHAPES)
     for step in steps:
         if step.version <= version:
-            wanted |= step.shapes
-    found = await read_tables(transaction, wanted)
-    if not found.keys() & SHAPES.keys():
+            expected |= step.shapes
+    actual = await read_tables(transaction, expected)
+    if not actual.keys() & SHAPES.keys():
         raise MigrationRefused(
             "the database does not have the receiver's tables; run `receiver init --embedded`, or with a separate"
             " Orbit or none: receiver init"
         )
-    if hidden := [name for name, shape in found.items() if not shape.columns and shape is not VIEW]:
+    if hidden := [name for name, shape in actual.items() if not shape.columns and shape is not VIEW]:
         raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
-    differences = judge_shape(wanted, found)
+    differences = judge_shape(expected, actual)
     # Steps only add, so what this receiver does not know in newer tables is no sign of a mistake.
     unwelcome = () if version > steps[-1].version else differences.unwelcome
     if wrong := [*differences.breaking, *unwelcome]:
@@ -161,14 +163,14 @@ async def _read_version(transaction: Transaction) -> int:
     version = 1
     for step in STEPS:
         for table in sorted(step.shapes.keys() - SHAPES.keys()):
-            row = await transaction.fetch_one(_COMMENT, {"table": table})
+            row = await transaction.fetch_one(_READ_COMMENT, {"table": table})
             if row is None:
                 return min(version, step.version - 1)
-            found = _VERSION.fullmatch(row[0])
-            if found is None:
+            match = _VERSION_COMMENT.fullmatch(row[0])
+            if match is None:
                 raise MigrationRefused(
                     f"the comment of {table} does not say which version the tables have, such as"
                     f" 'Result Inbox, version {step.version}'; set it back"
                 )
-            version = max(version, int(found[1]))
+            version = max(version, int(match[1]))
     return version

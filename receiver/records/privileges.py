@@ -48,5 +48,5 @@ async def write_nothing(table: Table, transaction: Transaction) -> None:
 async def breaking_differences(transaction: Transaction, table: Table) -> str | None:
     """Return why the table cannot be used with the structure that the account sees, or None."""
     expected = shapes_of(table)
-    found = judge_shape(expected, await read_tables(transaction, expected))
-    return "; ".join(map(str, found.breaking)) or None
+    differences = judge_shape(expected, await read_tables(transaction, expected))
+    return "; ".join(map(str, differences.breaking)) or None

@@ -73,72 +73,72 @@ class QuarantinedIds(NamedTuple):
     recorded_event_id: str | None
 
 
-_MINE: Final = "FROM receiver_quarantine AS q WHERE $scope"
-_ONE: Final = "WHERE $scope AND delivery_id = $delivery_id"
+_FROM_SCOPE: Final = "FROM receiver_quarantine AS q WHERE $scope"
+_WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"
 _IS_STORED: Final = (
     "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
     " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
 )
-_WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
+_FROM_OPEN: Final = f"{_FROM_SCOPE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 _REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
 _OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
 _DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
 _IS_REQUESTED: Final = f"({_OPEN_REQUEST} OR {_DISCARDED_REQUEST})"
-_IS_FREE: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
-_DISCARDED_AGAIN: Final = (
+_IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
+_RESTORE_DISCARDED_AT: Final = (
     f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
 )
-_NO_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
+_CLEAR_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
 # An older release leaves `times_seen = 0` when it discards a row.
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
 # Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
-_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
+_EVENT_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
-    f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
+    f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_EVENT_HEAD}"
 )
 # These are the rows that are not discarded, those that were discarded last, and those of one delivery or event.
-_IDS: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
-_RECENT: Final = (
-    f"FROM ({_IDS} discarded_at IS NULL UNION {_IDS} delivery_id = $id UNION {_IDS} event_id = $id"
-    f" UNION ({_IDS} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
+_SELECT_IDS_WHERE: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
+_FROM_RECENT: Final = (
+    f"FROM ({_SELECT_IDS_WHERE} discarded_at IS NULL UNION {_SELECT_IDS_WHERE} delivery_id = $id UNION {_SELECT_IDS_WHERE} event_id = $id"
+    f" UNION ({_SELECT_IDS_WHERE} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
     " STRAIGHT_JOIN receiver_quarantine AS q ON delivery_id = id WHERE $scope"
 )
-_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
+_OPEN_AND_NEWEST_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
 RECORD_REPEAT: Final = sql(
     "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
-    f" {_DISCARDED_AGAIN} {_ONE} AND event_sha256 = $event_sha256"
+    f" {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
 )
-COUNT: Final = sql(f"SELECT COUNT(*) {_MINE} AND discarded_at IS NULL")
+COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
 FIND_REUSABLE: Final = sql(
-    f"SELECT delivery_id {_MINE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
+    f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
 REUSE: Final = sql(
-    f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_ONE}"
+    f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_WHERE_DELIVERY}"
 )
-_KEY: Final = ("consumer_name", "queue_id", "delivery_id")
-_VALUES: Final = (
+_KEY_COLUMNS: Final = ("consumer_name", "queue_id", "delivery_id")
+_VALUE_COLUMNS: Final = (
     "reason", "detail", "event_id", "task_id", "event", "event_sha256", "recorded_event_id", "recorded_sha256",
 )  # fmt: skip
 ADD: Final = Statement(
-    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY, *_VALUES))}, times_seen, first_seen_at, last_seen_at)"
-    f" VALUES ({', '.join(['%s'] * len((*_KEY, *_VALUES)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
-    f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUES)},"
-    f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_DISCARDED_AGAIN}",
-    (*_KEY, *_VALUES),
+    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY_COLUMNS, *_VALUE_COLUMNS))}, times_seen, first_seen_at, last_seen_at)"
+    f" VALUES ({', '.join(['%s'] * len((*_KEY_COLUMNS, *_VALUE_COLUMNS)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
+    f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUE_COLUMNS)},"
+    f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_RESTORE_DISCARDED_AT}",
+    (*_KEY_COLUMNS, *_VALUE_COLUMNS),
 )
-LIST: Final = sql(f"SELECT {_COLUMNS} {_RECENT} {_FIRST}")
-WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} {_FIRST}")
+LIST: Final = sql(f"SELECT {_COLUMNS} {_FROM_RECENT} {_OPEN_AND_NEWEST_FIRST}")
+WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_OPEN} {_OPEN_AND_NEWEST_FIRST}")
 SEARCH: Final = sql(
-    f"SELECT {_COLUMNS} {_RECENT} AND NOT {_IS_STORED}"
-    f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_HEAD})) {_FIRST}"
+    f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
+    f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
-READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
+READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
 DISCARD: Final = sql(
-    f"UPDATE receiver_quarantine SET {_NO_REQUEST},"
+    f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
@@ -148,36 +148,38 @@ REQUEST_RETRY: Final = sql(
 )
 RETRY_REQUESTS: Final = sql(
     "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
-    f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_FREE} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
+    f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_NOT_LEASED} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
 )
 TAKE_REQUEST: Final = sql(
     "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
-    f" {_ONE} AND {_IS_REQUESTED} AND {_IS_FREE}"
+    f" {_WHERE_DELIVERY} AND {_IS_REQUESTED} AND {_IS_NOT_LEASED}"
 )
-END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_NO_REQUEST}, {_DISCARDED_AGAIN} {_ONE}")
-OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
+END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
+OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 UNSTORED: Final = sql(
-    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_MINE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
+    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
-STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
-SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
+STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
+SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
-OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
+OPEN_IDS: Final = sql(
+    f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
+)
 """Find the ids of all events that wait for a person. There are about `MAX_EVENTS` at most."""
-DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
+DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
 DISCARDED_AMONG: Final = sql(
-    f"SELECT /*+ INDEX(q by_event) */ event_id {_MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
+    f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
 )
 DISCARDED_BEFORE: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
+    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
 REMOVE_FOR_EVENTS: Final = sql(
     "DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL"
 )
 LAST_DISCARDED: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at IS NOT NULL"
+    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at IS NOT NULL"
     " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
@@ -188,7 +190,7 @@ OUTLINES: Final = sql(
     f"SELECT delivery_id, IF(OCTET_LENGTH(event) <= {_SMALL_BYTES}, CAST(event AS BINARY),"
     " CAST(JSON_REMOVE(IF(JSON_VALID(event), event, '{}'),"
     " IF(LOCATE($mark, event), '$.result.payload.body', '$.result'), '$.result.end', '$.result.value') AS BINARY))"
-    f" {_MINE} AND delivery_id IN ($ids)"
+    f" {_FROM_SCOPE} AND delivery_id IN ($ids)"
 )
 TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"

@@ -29,15 +29,15 @@ CALL_TIMEOUT_S: Final = 5.0
 MAX_UNINDEXED_ROWS: Final = 10_000
 """A table with at most this many rows can be searched at any time without an index."""
 
-_BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
+_TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
 # Otherwise, the numbers can be a day old.
-_FRESH: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
-_SIZES_OF: Final = (
+_USE_FRESH_STATISTICS: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
+_SELECT_SIZES: Final = (
     "SELECT TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN"
 )
-_OF_EVENTS: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
-_OF_TASKS: Final = (
+_EVENT_TABLES: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
+_TASK_TABLES: Final = (
     "receiver_outbox",
     "receiver_revocations",
     "receiver_bodies",
@@ -45,9 +45,9 @@ _OF_TASKS: Final = (
     "receiver_receipts",
     "receiver_messages",
 )
-_OF_FLOWS: Final = ("receiver_results", "receiver_joins", "receiver_members")
-SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS}")
-_ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS + _OF_FLOWS}")
+_FLOW_TABLES: Final = ("receiver_results", "receiver_joins", "receiver_members")
+SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES}")
+_ALL_SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES + _TASK_TABLES + _FLOW_TABLES}")
 
 
 class TooLarge(Exception):
@@ -109,20 +109,22 @@ class Queries:
 
     async def event(self, event_id: str) -> StoredEvent | None:
         """Return an event with its result, or None if the inbox does not have it."""
-        found = await self._rows.fetch(event_sql.READ, event_ids=[event_id])
-        return _stored(found[0]) if found else None
+        rows = await self._rows.fetch(event_sql.READ, event_ids=[event_id])
+        return _parse_event(rows[0]) if rows else None
 
     async def events(self, event_ids: Sequence[str]) -> list[StoredEvent]:
         """Return the stored events among these ids, oldest first, without their results.
 
         An event keeps its result if MySQL cannot parse its text as JSON.
         """
-        return [_stored(row) for row in await self._rows.fetch(event_sql.WITHOUT_RESULTS, event_ids=list(event_ids))]
+        return [
+            _parse_event(row) for row in await self._rows.fetch(event_sql.WITHOUT_RESULTS, event_ids=list(event_ids))
+        ]
 
     async def view(self, task_id: str) -> View | None:
         """Return the view of a task, or None if there is none."""
-        found = await self._rows.fetch(view_sql.READ, task_ids=[task_id])
-        return View(*found[0]) if found else None
+        rows = await self._rows.fetch(view_sql.READ, task_ids=[task_id])
+        return View(*rows[0]) if rows else None
 
     async def events_with_key(self, key: str) -> list[StoredEvent]:
         """Return the newest events with this key, and perhaps a few whose key has the same checksum.
@@ -132,8 +134,8 @@ class Queries:
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
         if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > MAX_UNINDEXED_ROWS:
             raise TooLarge
-        found = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
-        return await self.events([event_id for (event_id,) in found])
+        rows = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        return await self.events([event_id for (event_id,) in rows])
 
     async def newest_ids(self, count: int) -> list[str]:
         """Return the ids of the events that were stored last, newest first. Raises TooLarge."""
@@ -141,16 +143,16 @@ class Queries:
 
     async def events_before(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
         """Return the `count` events before the position (`at`, `event_id`), newest first. Raises TooLarge."""
-        found = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
-        return (await self.events([event_id for (event_id,) in found]))[::-1]
+        rows = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
+        return (await self.events([event_id for (event_id,) in rows]))[::-1]
 
     async def count_stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
         """Count the events that were stored in each period, up to a million. Raises TooLarge."""
-        asked: list[BoundStatement] = [
+        queries: list[BoundStatement] = [
             (event_sql.COUNT_IN_PERIOD, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
         ]
-        with _too_large():
-            answers = await self._rows.lane.read(lambda tx: tx.together(*asked), budget_s=self._rows.budget_s)
+        with _raising_too_large():
+            answers = await self._rows.lane.read(lambda tx: tx.together(*queries), budget_s=self._rows.budget_s)
         return [int(answer.rows[0][0]) for answer in answers]
 
     async def time_range(self) -> tuple[datetime | None, datetime | None]:
@@ -162,21 +164,21 @@ class Queries:
         """Return what is known about the tables without reading their rows."""
 
         async def work(tx: Transaction) -> TableStats:
-            await tx.execute(_FRESH)
+            await tx.execute(_USE_FRESH_STATISTICS)
             ((now,),) = await tx.fetch(NOW)
             sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
             indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
-            return TableStats(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))
+            return TableStats(now, sizes, any(columns.startswith(_TIME_INDEX_COLUMNS) for columns in indexes))
 
         return await self._rows.lane.read(work, budget_s=self._rows.budget_s)
 
     async def _search(self, statement: Statement, **parameters: Any) -> list[tuple[Any, ...]]:
-        with _too_large():
+        with _raising_too_large():
             return await self._rows.fetch(statement, **parameters)
 
 
 @contextmanager
-def _too_large() -> Iterator[None]:
+def _raising_too_large() -> Iterator[None]:
     """Raise TooLarge if the server has ended a query at its time limit."""
     try:
         yield
@@ -186,6 +188,6 @@ def _too_large() -> Iterator[None]:
         raise
 
 
-def _stored(row: tuple[Any, ...]) -> StoredEvent:
+def _parse_event(row: tuple[Any, ...]) -> StoredEvent:
     event_id, event, sha256, applied, accepted_at = row
     return StoredEvent(event_id, event, sha256, bool(applied), accepted_at)

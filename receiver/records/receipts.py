@@ -19,9 +19,9 @@ from typing import Final, NamedTuple
 PAGE_SIZE: Final = 1000
 _SHORT_VALUE_BYTES: Final = 1024
 
-_OF_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
-_OF_STEP: Final = f"{_OF_HISTORY} AND step = %(step)s"
-_OF_ATTEMPT: Final = (
+_WHERE_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
+_WHERE_STEP: Final = f"{_WHERE_HISTORY} AND step = %(step)s"
+_ATTEMPT_VALUES: Final = (
     "%(task_key)s, %(queue_id)s, CONVERT(UNHEX(%(celery_id_hex)s) USING utf8mb4), %(task_id)s, %(attempt_id)s,"
     " CONNECTION_ID(), UTC_TIMESTAMP(6)"
 )
@@ -29,20 +29,18 @@ _OF_ATTEMPT: Final = (
 IS_RECEIPT: Final = "step >= '0'"
 INSERT: Final = (
     "INSERT INTO receiver_receipts (task_key, queue_id, celery_id, task_id, attempt_id, session_id, written_at, step,"
-    f" value) VALUES ({_OF_ATTEMPT}, %(step)s, %(value)s)"
+    f" value) VALUES ({_ATTEMPT_VALUES}, %(step)s, %(value)s)"
 )
-INSERT_WITH_NOTE: Final = f"{INSERT}, ({_OF_ATTEMPT}, %(note_step)s, %(note)s)"
-STORE_VALUE: Final = (
-    f"UPDATE receiver_receipts SET value = %(value)s WHERE {_OF_STEP} AND attempt_id = %(attempt_id)s AND value IS NULL"
-)
-READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_OF_STEP}"
+INSERT_WITH_NOTE: Final = f"{INSERT}, ({_ATTEMPT_VALUES}, %(note_step)s, %(note)s)"
+STORE_VALUE: Final = f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP} AND attempt_id = %(attempt_id)s AND value IS NULL"
+READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_WHERE_STEP}"
 READ_LOCKING: Final = (
-    f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_OF_HISTORY} AND step IN (%(step)s, %(note_step)s)"
+    f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s, %(note_step)s)"
     " FOR SHARE"
 )
 """A receipt and its note, for a transaction whose snapshot can be older than they are."""
 SHORT_VALUES: Final = (
-    f"SELECT step, value FROM receiver_receipts WHERE {_OF_HISTORY} AND step > %(after)s"
+    f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
 """A page of the receipts of other attempts."""

@@ -49,7 +49,7 @@ _INSERT: Final = (
     " VALUES ($consumer_name, $queue_id, $name, $value, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
 )
 _WRITE: Final = sql(f"{_INSERT} value = new.value, updated_at = new.updated_at")
-_KEEP: Final = sql(f"{_INSERT} value = receiver_state.value")
+_INSERT_IF_MISSING: Final = sql(f"{_INSERT} value = receiver_state.value")
 _NAMED_LIKE: Final = sql(
     "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
     " ORDER BY name LIMIT $most"
@@ -100,7 +100,7 @@ async def write(transaction: Transaction, scope: Mapping[str, str], name: str, v
 
 async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> str:
     """Create a value unless it exists. Return the stored one, whose row is now locked."""
-    await transaction.execute(_KEEP, {**scope, "name": name, "value": value})
+    await transaction.execute(_INSERT_IF_MISSING, {**scope, "name": name, "value": value})
     stored = await read(transaction, scope, name)
     assert stored is not None
     return stored
@@ -138,8 +138,8 @@ async def advance_removed_until(transaction: Transaction, scope: Mapping[str, st
 
 
 async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name: str, until: datetime) -> None:
-    before = await setdefault(transaction, scope, name, format_time(until))
-    if not before or parse_time(before, name) < until:
+    stored = await setdefault(transaction, scope, name, format_time(until))
+    if not stored or parse_time(stored, name) < until:
         await write(transaction, scope, name, format_time(until))
 
 
@@ -163,6 +163,6 @@ async def find_obstacle(transaction: Transaction) -> str | None:
     row = await transaction.fetch_one(_PRIVILEGES)
     if row is None:
         return "the table receiver_state is missing, or the account has no privilege on it"
-    if lacking := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
-        return f"the account lacks {', '.join(sorted(lacking))} on receiver_state"
+    if missing := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
+        return f"the account lacks {', '.join(sorted(missing))} on receiver_state"
     return await breaking_differences(transaction, receiver_state)

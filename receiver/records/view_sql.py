@@ -12,44 +12,46 @@ from typing import Final, NamedTuple
 
 from receiver.records.access import sql
 
-_ONE: Final = "WHERE $scope AND task_id = $task_id"
-_THESE: Final = "FROM receiver_task_views AS v WHERE $scope AND task_id IN ($task_ids) ORDER BY task_id"
-_DIGEST: Final = "v.task_id, v.task_version, v.last_event_id, v.state, SHA2(v.result, 256), v.applied_events"
-_LAST_EVENT: Final = (
+_WHERE_TASK: Final = "WHERE $scope AND task_id = $task_id"
+_FROM_TASK_IDS: Final = "FROM receiver_task_views AS v WHERE $scope AND task_id IN ($task_ids) ORDER BY task_id"
+_DIGEST_COLUMNS: Final = "v.task_id, v.task_version, v.last_event_id, v.state, SHA2(v.result, 256), v.applied_events"
+_FROM_WITH_LAST_EVENT: Final = (
     "FROM receiver_task_views AS v LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
     " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
     " WHERE v.consumer_name = $consumer_name AND v.queue_id = $queue_id AND v.task_id IN ($task_ids)"
 )
 
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_task_views GROUP BY consumer_name, queue_id")
-READ: Final = sql(f"SELECT state, task_version, last_event_id, applied_events, created_at, updated_at, result {_THESE}")
-DIGESTS: Final = sql(f"SELECT {_DIGEST} {_THESE}")
-PAGE: Final = sql(
-    f"SELECT {_DIGEST} FROM receiver_task_views AS v WHERE $scope AND task_id > $after ORDER BY task_id LIMIT $most"
+READ: Final = sql(
+    f"SELECT state, task_version, last_event_id, applied_events, created_at, updated_at, result {_FROM_TASK_IDS}"
 )
-LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_LAST_EVENT}")
+DIGESTS: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS}")
+PAGE: Final = sql(
+    f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after ORDER BY task_id LIMIT $most"
+)
+LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LAST_EVENT}")
 # The text of an event has the id of its task exactly in this form, because it is canonical.
 WITH_EVENTS: Final = sql(
-    f"""SELECT {_DIGEST}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_LAST_EVENT}"""
+    f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""
 )
 
-LOCK: Final = sql(f"SELECT {_DIGEST} {_THESE} FOR UPDATE")
+LOCK: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS} FOR UPDATE")
 LOCK_OLD: Final = sql(
-    f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_THESE} FOR UPDATE SKIP LOCKED"
+    f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_FROM_TASK_IDS} FOR UPDATE SKIP LOCKED"
 )
 """The application can lock views by reading them, and must not get a deadlock from a removal."""
-_SET: Final = (
+_TABLE_AND_SET: Final = (
     "receiver_task_views SET task_version = $task_version, last_event_id = $last_event_id, state = $state,"
     " updated_at = UTC_TIMESTAMP(6)"
 )
 CREATE: Final = sql(
-    f"INSERT INTO {_SET}, result = $result, consumer_name = $consumer_name, queue_id = $queue_id, task_id = $task_id,"
+    f"INSERT INTO {_TABLE_AND_SET}, result = $result, consumer_name = $consumer_name, queue_id = $queue_id, task_id = $task_id,"
     " applied_events = 1, created_at = UTC_TIMESTAMP(6)"
 )
-REPLACE: Final = sql(f"UPDATE {_SET}, result = $result {_ONE}")
-REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_SET} {_ONE}")
-SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_ONE}")
-REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_ONE}")
+REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
+REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")
+SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_WHERE_TASK}")
+REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_WHERE_TASK}")
 """For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
 
 STATES: Final = sql(

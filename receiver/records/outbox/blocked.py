@@ -22,32 +22,32 @@ MAX_ROWS_PER_ROUND: Final = 50
 MAX_CHORDS_SEARCHED: Final = 10_000
 """What has no index is only searched among so many of the newest chords."""
 
-_NEW_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
-_IN_QUEUE: Final = f"FORCE INDEX (by_state) WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id"
-_IN_PAYLOAD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
+_AFTER_KEYS_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
+_WHERE_BLOCKED: Final = f"FORCE INDEX (by_state) WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id"
+_PAYLOAD_FIELD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
 IS_CANCELLED: Final = (
     "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
     " AND (o.queue_id = '' OR r.queue_id IN (o.queue_id, ''))) >= o.created_at"
 )
-_CANCELLATIONS: Final = 1000
+_MAX_REVOCATIONS: Final = 1000
 """Each round looks at so many of the newest revocations. The row of any other waits for its usual check."""
-_NEW_AT_ONCE: Final = 5
+_AFTER_KEYS_PAGE_SIZE: Final = 5
 """The keys of one row can take more than 1 MB."""
 
 # The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `DueRow`.
 
 LOCK_DUE: Final = sql(
-    f"SELECT operation_key, queue_id, {_NEW_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
+    f"SELECT operation_key, queue_id, {_AFTER_KEYS_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
     f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {MAX_ROWS_PER_ROUND} FOR UPDATE SKIP LOCKED"
 )
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {MAX_ROWS_PER_ROUND})"
-    f" UNION (SELECT o.operation_key, o.queue_id, {_NEW_BYTES} FROM"
+    f" UNION (SELECT o.operation_key, o.queue_id, {_AFTER_KEYS_BYTES} FROM"
     " (SELECT kind, target, queue_id, revoked_at FROM receiver_revocations FORCE INDEX (by_time)"
     f" WHERE revoked_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND)"
-    f" ORDER BY revoked_at DESC LIMIT {_CANCELLATIONS}) AS r"
+    f" ORDER BY revoked_at DESC LIMIT {_MAX_REVOCATIONS}) AS r"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target"
     " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
     f" AND o.state = '{RowState.BLOCKED}' AND r.revoked_at >= o.created_at)"
@@ -62,23 +62,23 @@ TRY_LOCK_KEYS: Final = sql(
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
-_TASK: Final = (
+_SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
 )
-LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE")
-TRY_LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE SKIP LOCKED")
+LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE")
+TRY_LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE SKIP LOCKED")
 IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
 
 # The pages, `status` and pruning, which lock nothing here.
 
 COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
-    f" FROM (SELECT created_at FROM receiver_outbox {_IN_QUEUE} LIMIT $most) AS found"
+    f" FROM (SELECT created_at FROM receiver_outbox {_WHERE_BLOCKED} LIMIT $most) AS found"
 )
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
-    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {_IN_QUEUE}"
+    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
     f" AND due_at <= ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND) ORDER BY due_at LIMIT $most) AS o"
     f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER_PREFIX}', o.operation_key, ' ', o.queue_id))"
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
@@ -87,15 +87,15 @@ UNCHECKED: Final = sql(
 postponed its row all the same, so a row without a join is late by its whole age."""
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
-    + ", ".join(_IN_PAYLOAD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
+    + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
     + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
 """The columns of `BlockedNames`."""
 BY_CALLBACK: Final = sql(
-    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_IN_QUEUE}"
+    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
     f" ORDER BY due_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
-    f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
+    f" WHERE CAST({_PAYLOAD_FIELD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
 """No check of a chord is ever due, so the chords are the last of the blocked rows."""
 READ_AFTER_KEYS: Final = sql(
@@ -107,14 +107,14 @@ TASKS_OF_KEYS: Final = sql(
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
 AFTER_KEYS_PAGE: Final = sql(
-    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_IN_QUEUE}"
+    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_WHERE_BLOCKED}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
-    f" ORDER BY due_at, operation_key LIMIT {_NEW_AT_ONCE}"
+    f" ORDER BY due_at, operation_key LIMIT {_AFTER_KEYS_PAGE_SIZE}"
 )
 READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "
-    + ", ".join(_IN_PAYLOAD.format(path) for path in ("end.state", "end.code", "end.chord"))
+    + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("end.state", "end.code", "end.chord"))
     + " FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
 
@@ -122,12 +122,12 @@ REQUESTS: Final = sql(
     f"SELECT operation_key, state, {REQUEST_BYTES} FROM receiver_outbox"
     " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
 )
-_KEYS: Final = (
+_SELECT_KEYS: Final = (
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
 )
 LIVE_KEYS: Final = sql(
-    f"({_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}') LIMIT $most)"
-    f" UNION ALL ({_KEYS} AND state = '{RowState.SUBMITTED}' AND due_at >= $since LIMIT $most)"
+    f"({_SELECT_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}') LIMIT $most)"
+    f" UNION ALL ({_SELECT_KEYS} AND state = '{RowState.SUBMITTED}' AND due_at >= $since LIMIT $most)"
 )
 """A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 MAX_KEYS: Final = 1000
 """The note holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
 
-_NAME: Final = "changed_tasks"
+_VALUE_NAME: Final = "changed_tasks"
 
 _log: Final = get_logger("receiver.outbox.changed")  # applications configure the logger `receiver.outbox`
 
@@ -39,19 +39,21 @@ def warn(keys: Sequence[str]) -> None:
 async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
     """Add keys. Without the table, only the log has them, and the receiver's start has warned of that."""
     if keys and await state.find_obstacle(transaction) is None:
-        before = (await state.setdefault(transaction, _scope(queue_id), _NAME, "")).split()
-        await state.write(transaction, _scope(queue_id), _NAME, " ".join([*dict.fromkeys([*before, *keys])][:MAX_KEYS]))
+        stored = (await state.setdefault(transaction, _scope(queue_id), _VALUE_NAME, "")).split()
+        await state.write(
+            transaction, _scope(queue_id), _VALUE_NAME, " ".join([*dict.fromkeys([*stored, *keys])][:MAX_KEYS])
+        )
 
 
 async def read_keys(transaction: Transaction, queue_id: str, *, lock: bool = False) -> list[str]:
     """Return the keys, the oldest first."""
-    return (await state.read(transaction, _scope(queue_id), _NAME, lock=lock) or "").split()
+    return (await state.read(transaction, _scope(queue_id), _VALUE_NAME, lock=lock) or "").split()
 
 
 async def remove_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
     """Remove these keys, and keep those that were added meanwhile."""
-    left = [key for key in await read_keys(transaction, queue_id, lock=True) if key not in keys]
-    await state.write(transaction, _scope(queue_id), _NAME, " ".join(left))
+    remaining = [key for key in await read_keys(transaction, queue_id, lock=True) if key not in keys]
+    await state.write(transaction, _scope(queue_id), _VALUE_NAME, " ".join(remaining))
 
 
 def _scope(queue_id: str) -> dict[str, str]:

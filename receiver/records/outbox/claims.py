@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
 
-BATCH_BYTES: Final = Limits().request_body_bytes
-_SMALL_BYTES: Final = 2048
+MAX_BATCH_BYTES: Final = Limits().request_body_bytes
+_SMALL_REQUEST_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
 POLL_LIMIT: Final = 16
 """A poll reads at most so many rows of a queue. If there are as many, a claim takes a larger batch."""
-_POLLED_BYTES: Final = 16 * 1024
+_MAX_POLLED_BYTES: Final = 16 * 1024
 """A larger request is only read by a claim."""
 
 LOCKED_REASON: Final = (
@@ -46,27 +46,27 @@ _IS_DUE: Final = (
     f" AND COALESCE(chosen_queue_id, $own) = $own AND {HAS_VALID_KEY}"
 )
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
-_NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
-_REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
+_KEY_AND_DIGEST: Final = "operation_key, CAST(request_sha256 AS BINARY)"
+_REQUEST: Final = f"LEFT(CAST(request AS BINARY), {MAX_BATCH_BYTES})"
 # The `due_at` of a blocked row is the time of its next check. That is within a day, or for a chord never.
-_BLOCKED: Final = (
+_ANY_BLOCKED_WITH_DUE_AT: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"
 )
 
-_CLAIMED: Final = (
-    f"{_NAMES}, IF(LENGTH(request) <= $bytes, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
+_TASK_COLUMNS: Final = (
+    f"{_KEY_AND_DIGEST}, IF(LENGTH(request) <= $bytes, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
     " CAST(due_at AS BINARY), CAST(handler AS BINARY)"
 )
 """The columns of `DueTask`."""
-_NO_ROW: Final = ", ".join(["NULL"] * 9)
+_NO_TASK_COLUMNS: Final = ", ".join(["NULL"] * 9)
 
 _POLL: Final = (
-    f"IS_USED_LOCK($lock), EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)),"
-    f" EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_ROW}"
+    f"IS_USED_LOCK($lock), EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= UTC_TIMESTAMP(6)),"
+    f" EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_TASK_COLUMNS}"
 ) + "".join(
-    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
+    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
     f" ORDER BY due_at, operation_key LIMIT {POLL_LIMIT})"
     for number, queue in enumerate(("$own", "''"))
@@ -76,19 +76,21 @@ POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 """One row with what `PollResult` knows of the whole table, and the first due rows, each with the number of its queue."""
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
-_RECEIVERS: Final = f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
-POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVERS}), {_POLL}")
+_RECEIVER_QUEUES: Final = (
+    f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
+)
+POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVER_QUEUES}), {_POLL}")
 """POLL_AS_LEADER, which also reads `receiver_state`."""
 LOCK_DUE: Final = sql(
-    f"SELECT {_CLAIMED} FROM receiver_outbox FORCE INDEX (by_state)"
+    f"SELECT {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
 REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
 EXISTING: Final = sql(f"SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
-LOCK_THESE: Final = sql(
-    f"SELECT {_NAMES}, state FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS} FOR UPDATE SKIP LOCKED"
+LOCK_BY_KEYS: Final = sql(
+    f"SELECT {_KEY_AND_DIGEST}, state FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS} FOR UPDATE SKIP LOCKED"
 )
 
 
@@ -154,7 +156,7 @@ class PollResult(NamedTuple):
         return {row.key for rows in self.queues.values() for row in rows}
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether these are all due rows, and have their requests."""
         queues = self.queues.values()
         return all(len(rows) < POLL_LIMIT and all(len(row.request) == row.size for row in rows) for rows in queues)
@@ -173,11 +175,11 @@ async def poll(
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     found = await transaction.fetch(
         as_leader if leads else POLL,
-        {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _POLLED_BYTES if leads else 0},
+        {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _MAX_POLLED_BYTES if leads else 0},
     )
     ((executed, receivers, leader, needs_check, has_blocked),) = (row[1:6] for row in found if row[0] is None)
     queues: dict[str, list[DueTask]] = {}
-    for number, row in sorted(((row[0], _claimed(row[6:])) for row in found if row[0] is not None), key=_place):
+    for number, row in sorted(((row[0], _parse_task(row[6:])) for row in found if row[0] is not None), key=_place):
         queues.setdefault((queue_id, NO_QUEUE)[number], []).append(row)
     return PollResult(queues, bool(needs_check), bool(has_blocked), leader, executed, json.loads(receivers or "[]"))
 
@@ -186,7 +188,7 @@ def _place(numbered: tuple[int, DueTask]) -> tuple[bytes, str]:
     return numbered[1].due_at, numbered[1].key
 
 
-def _claimed(columns: Sequence[Any]) -> DueTask:
+def _parse_task(columns: Sequence[Any]) -> DueTask:
     row = DueTask._make(columns)
     return row._replace(old_since=row.old_since and valid_time(row.old_since))
 
@@ -199,11 +201,11 @@ def _or_null(keys: Sequence[str]) -> list[Any]:
 async def claim(
     transaction: Transaction,
     queue_id: str,
-    most: int,
+    limit: int,
     *,
     relay_queue_id: str,
     record_queue: bool,
-    place: InPlaceClaim | None = None,
+    in_place: InPlaceClaim | None = None,
     sent: Sequence[str] = (),
 ) -> list[DueTask]:
     """Claim the rows that have been due longest, as many as fit into one request, except those that are `sent`.
@@ -213,25 +215,25 @@ async def claim(
     """
     rows: list[DueTask] = []
     size = 0
-    wanted = {"queue_id": queue_id, "own": relay_queue_id, "most": most, **(place or InPlaceClaim())._asdict()}
-    wanted |= {"sent": _or_null(sent), "bytes": _SMALL_BYTES}
-    for row in map(_claimed, await transaction.fetch(LOCK_DUE, wanted)):
-        if (size := size + row.size) > BATCH_BYTES and rows:
+    parameters = {"queue_id": queue_id, "own": relay_queue_id, "most": limit, **(in_place or InPlaceClaim())._asdict()}
+    parameters |= {"sent": _or_null(sent), "bytes": _SMALL_REQUEST_BYTES}
+    for row in map(_parse_task, await transaction.fetch(LOCK_DUE, parameters)):
+        if (size := size + row.size) > MAX_BATCH_BYTES and rows:
             break
         rows.append(row)
-    if large := [row.key for row in rows if row.size > _SMALL_BYTES]:
-        texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
-        rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
+    if large_keys := [row.key for row in rows if row.size > _SMALL_REQUEST_BYTES]:
+        requests = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large_keys}))
+        rows = [row._replace(request=requests.get(row.key, row.request)) for row in rows]
     if rows:
-        these = {
+        claimed = {
             "queue_id": queue_id,
             "keys": [row.key for row in rows],
             "chosen": relay_queue_id if record_queue else None,
         }
-        if place:
-            await transaction.execute(CLAIM_IN_PLACE, {**these, "reason": LOCKED_REASON})
+        if in_place:
+            await transaction.execute(CLAIM_IN_PLACE, {**claimed, "reason": LOCKED_REASON})
         else:
-            await transaction.execute(CLAIM, these)
+            await transaction.execute(CLAIM, claimed)
     return rows
 
 
@@ -247,12 +249,14 @@ async def record_outcomes(
 
     `relay_queue_id` is the relay's queue. With `record_queue`, the rows record it, as their claim would have.
     """
-    tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
+    outcome_by_identity = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
     failed: dict[SendResult, list[str]] = defaultdict(list)
-    locked = await transaction.fetch(LOCK_THESE, {"queue_id": queue_id, "keys": [key for key, _ in tried]})
+    locked = await transaction.fetch(
+        LOCK_BY_KEYS, {"queue_id": queue_id, "keys": [key for key, _ in outcome_by_identity]}
+    )
     for key, sha256, state in locked:
-        if (outcome := tried.get((key, sha256))) is None:
+        if (outcome := outcome_by_identity.get((key, sha256))) is None:
             continue  # it was discarded, and another task has taken its key
         if state == RowState.SUBMITTED:
             continue  # by now, the row may name a person's retry of that task
@@ -260,16 +264,18 @@ async def record_outcomes(
             submitted[key] = outcome.task_id
         elif state == RowState.WAITING:
             failed[outcome].append(key)
-    these = {"queue_id": queue_id, "chosen": relay_queue_id if record_queue else None}
+    parameters = {"queue_id": queue_id, "chosen": relay_queue_id if record_queue else None}
     for failure, keys in failed.items():
-        values = {**these, "keys": keys, "state": failure.state.value, "reason": failure.reason}
+        values = {**parameters, "keys": keys, "state": failure.state.value, "reason": failure.reason}
         await transaction.execute(MARK_FAILED, values)
     if submitted:
-        await transaction.execute(MARK_SUBMITTED, {**these, "keys": [*submitted], "task_ids": [*submitted.values()]})
+        await transaction.execute(
+            MARK_SUBMITTED, {**parameters, "keys": [*submitted], "task_ids": [*submitted.values()]}
+        )
     await changed_payloads.add_keys(
-        transaction, relay_queue_id, [row.key for row, one in outcomes.items() if one.other_payload]
+        transaction, relay_queue_id, [row.key for row, outcome in outcomes.items() if outcome.other_payload]
     )
-    if not (passed_over := {key for key, _ in tried} - {key for key, _, _ in locked}):
+    if not (passed_over := {key for key, _ in outcome_by_identity} - {key for key, _, _ in locked}):
         return []
     # A failover can lose a row together with its task. If the key is written again, this outcome is not that row's.
     existing = {key for (key,) in await transaction.fetch(EXISTING, {"queue_id": queue_id, "keys": [*passed_over]})}

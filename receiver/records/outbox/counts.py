@@ -6,7 +6,7 @@ from typing import Final
 from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.records.outbox.states import RowState
 
-_ROWS: Final = 10_000
+_MAX_ROWS: Final = 10_000
 """The count looks at so many rows of each state, as Orbit's does for each kind of task."""
 
 _IS_DUE_IN_QUEUE: Final = (
@@ -17,7 +17,7 @@ _IS_DUE_IN_QUEUE: Final = (
 NOT_RELAYED: Final = (
     f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.WAITING}'"
-    f" ORDER BY due_at LIMIT {_ROWS}) AS oldest WHERE counts"
+    f" ORDER BY due_at LIMIT {_MAX_ROWS}) AS oldest WHERE counts"
     " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
 )
 WITHOUT_RESULT: Final = (
@@ -26,5 +26,5 @@ WITHOUT_RESULT: Final = (
     " AND ended.queue_id = IFNULL(receiver_outbox.chosen_queue_id, receiver_outbox.queue_id)),"
     f" FALSE, {_IS_DUE_IN_QUEUE}) AS counts FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
-    f" ORDER BY due_at DESC LIMIT {_ROWS}) AS newest WHERE counts"
+    f" ORDER BY due_at DESC LIMIT {_MAX_ROWS}) AS newest WHERE counts"
 )

@@ -25,14 +25,14 @@ DIGEST_LABEL: Final = "arguments_sha256"
 An encrypted one has a digest for each of its sender's keys there."""
 DIGEST_LENGTH: Final = 16
 
-_DISCARDED: Final = f"receiver_outbox.state = '{RowState.DISCARDED}'"
+_IS_DISCARDED: Final = f"receiver_outbox.state = '{RowState.DISCARDED}'"
 _SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
 # No column has a digest of the payload alone. Only names stand before it in the request, and they have no quotes.
 BEFORE_PAYLOAD, AFTER_PAYLOAD = b',"payload":', b',"recovery_safety":'
-_STORED: Final = "CAST(receiver_outbox.request AS BINARY)"
+_STORED_REQUEST: Final = "CAST(receiver_outbox.request AS BINARY)"
 _SAME_PAYLOAD: Final = (
-    f"{_SAME_CONTENT} OR receiver_outbox.handler = new.handler AND SHA2(SUBSTRING({_STORED},"
-    f" LOCATE(UNHEX('{BEFORE_PAYLOAD.hex()}'), {_STORED}) + {len(BEFORE_PAYLOAD)}, %(payload_bytes)s), 256)"
+    f"{_SAME_CONTENT} OR receiver_outbox.handler = new.handler AND SHA2(SUBSTRING({_STORED_REQUEST},"
+    f" LOCATE(UNHEX('{BEFORE_PAYLOAD.hex()}'), {_STORED_REQUEST}) + {len(BEFORE_PAYLOAD)}, %(payload_bytes)s), 256)"
     " IN (%(sorted_sha256)s, %(written_sha256)s)"
 )
 PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
@@ -40,11 +40,11 @@ UPSERT_PARAMETERS: Final = (*PAYLOAD_PARAMETERS, "digests_hex", "earlier_sha256"
 _BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
 # The stored task's first digest is that of the key which has encrypted it.
 _SAME_DIGEST: Final = (
-    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED}, LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
-    f" {_STORED}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
+    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED_REQUEST}, LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
+    f" {_STORED_REQUEST}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
 )
 
-_NEEDED_FOR: Final = {
+_FEATURE_BY_TABLE: Final = {
     "receiver_bodies": "a message of this size",
     "receiver_revocations": "revoking a task",
     "receiver_results": "the result backend",
@@ -53,21 +53,21 @@ _NEEDED_FOR: Final = {
 }
 
 
-def _if_known(same: str) -> str:
+def _build_upsert(is_same_task: str) -> str:
     # MySQL assigns from left to right, so `state` is last.
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
-        f" IF({_DISCARDED}, new.request_sha256, IF({same}, receiver_outbox.request_sha256, NULL)), "
+        f" IF({_IS_DISCARDED}, new.request_sha256, IF({is_same_task}, receiver_outbox.request_sha256, NULL)), "
     ) + ", ".join(
-        f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
+        f"{name} = IF({_IS_DISCARDED}, new.{name}, receiver_outbox.{name})"
         for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
     )
 
 
-_BY_CONTENT: Final = _if_known(_SAME_CONTENT)
-_BY_EITHER_CONTENT: Final = _if_known("receiver_outbox.request_sha256 IN (new.request_sha256, %(earlier_sha256)s)")
-_BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
-_BY_DIGEST: Final = _if_known(_SAME_DIGEST)
+_BY_CONTENT: Final = _build_upsert(_SAME_CONTENT)
+_BY_EITHER_CONTENT: Final = _build_upsert("receiver_outbox.request_sha256 IN (new.request_sha256, %(earlier_sha256)s)")
+_BY_PAYLOAD: Final = _build_upsert(_SAME_PAYLOAD)
+_BY_DIGEST: Final = _build_upsert(_SAME_DIGEST)
 
 _INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
@@ -94,11 +94,11 @@ def insert_for(row: Mapping[str, Any]) -> str:
 
 def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
     """Return the query for those keys that have a task. It has no parameters, whose style depends on the driver."""
-    listed = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
+    key_literals = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
     in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
     return (
         "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
-        f" WHERE operation_key IN ({listed}){in_queue}"
+        f" WHERE operation_key IN ({key_literals}){in_queue}"
     )
 
 
@@ -113,7 +113,7 @@ def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or
                 " needs `receiver init --embedded`. If this database is a tenant's, set RECEIVER_SHARED_OUTBOX to 1"
             )
         case (1146, str(message)):
-            for table, feature in _NEEDED_FOR.items():
+            for table, feature in _FEATURE_BY_TABLE.items():
                 if f".{table}'" in message:
                     return f"{feature} needs the table {table}: run {migrate}"
     return ""

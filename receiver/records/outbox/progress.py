@@ -13,7 +13,7 @@ from receiver.records.outbox.states import RowState
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-_QUEUES_MOST: Final = 10
+_MAX_ROWS_PER_KEY: Final = 10
 """A key has a row for each queue that was named with it, and one for no queue. Orbit makes one task of them."""
 
 IS_DISCARDED: Final = (
@@ -31,7 +31,7 @@ def progress_query(*, with_request: bool = False) -> str:
         " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
         " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
         " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
-        f" WHERE o.operation_key = %(key)s AND o.handler = %(handler)s LIMIT {_QUEUES_MOST}"
+        f" WHERE o.operation_key = %(key)s AND o.handler = %(handler)s LIMIT {_MAX_ROWS_PER_KEY}"
     )
 
 
@@ -67,5 +67,5 @@ class Progress(NamedTuple):
 
 def furthest_progress(rows: Iterable[Sequence[Any]]) -> Progress | None:
     """Return the row of the query that has come furthest."""
-    found = map(Progress._make, rows)
-    return max(found, key=lambda one: (one.task_id is not None, not one.is_set_aside), default=None)
+    candidates = map(Progress._make, rows)
+    return max(candidates, key=lambda progress: (progress.task_id is not None, not progress.is_set_aside), default=None)

@@ -26,17 +26,17 @@ if TYPE_CHECKING:
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
 )
-_THESE: Final = (
+_WHERE_PRUNABLE: Final = (
     "WHERE o.operation_key IN ($keys)"
     f" AND o.state IN ('{RowState.SUBMITTED}', '{RowState.DISCARDED}', '{RowState.BLOCKED}')"
 )
-_ITS_INDEX_ENTRY: Final = (
+_JOIN_INDEX_ENTRY: Final = (
     "STRAIGHT_JOIN receiver_outbox AS entry FORCE INDEX (by_state) ON entry.state = o.state"
     " AND entry.queue_id = o.queue_id AND entry.due_at = o.due_at AND entry.operation_key = o.operation_key"
 )
-FIND: Final = sql(f"{_SELECT} {_THESE}")
+FIND: Final = sql(f"{_SELECT} {_WHERE_PRUNABLE}")
 LOCK: Final = replace(
-    sql(f"{_SELECT} {_ITS_INDEX_ENTRY} {_THESE} FOR UPDATE SKIP LOCKED"),
+    sql(f"{_SELECT} {_JOIN_INDEX_ENTRY} {_WHERE_PRUNABLE} FOR UPDATE SKIP LOCKED"),
     oceanbase_text=f"{FIND.text} FOR UPDATE SKIP LOCKED",
 )
 """A DELETE also needs the row's entry in `by_state`, which a search of the application can lock without the row."""
@@ -58,7 +58,7 @@ WITHOUT_SUCCESS: Final = sql(
 """A task that succeeds during the search still counts, because the search may have passed the row of its next step."""
 
 
-class Row(NamedTuple):
+class PrunableRow(NamedTuple):
     """A row that was submitted or discarded, or that of a chord which is given up."""
 
     key: str
@@ -68,43 +68,45 @@ class Row(NamedTuple):
     due_at: datetime
 
 
-class Submitted(NamedTuple):
+class SubmittedRows(NamedTuple):
     """The rows of some tasks that we have locked, and the ids of the tasks whose rows somebody else has locked."""
 
-    locked: list[Row]
+    locked: list[PrunableRow]
     busy: set[str]
 
 
 async def read_request_sizes(rows: RowReader, keys: Collection[str]) -> Counter[str]:
     """Return the bytes of the requests with these keys. Raises NotCommitted. Safe to cancel."""
-    found: Counter[str] = Counter()
+    sizes: Counter[str] = Counter()
     for key, size in await rows.fetch(SIZES, keys=list(keys)):
-        found[key] += size
-    return found
+        sizes[key] += size
+    return sizes
 
 
-async def lock_submitted(tx: Transaction, queue_id: str, keys: Sequence[str], task_ids: Collection[str]) -> Submitted:
+async def lock_submitted(
+    tx: Transaction, queue_id: str, keys: Sequence[str], task_ids: Collection[str]
+) -> SubmittedRows:
     """Lock the rows of these tasks. Their ids are compared too, because a key may stand for a newer task by now."""
     if not keys:
-        return Submitted([], set())
+        return SubmittedRows([], set())
     locked, existing = (
         [
             one
-            for one in map(Row._make, answer.rows)
+            for one in map(PrunableRow._make, answer.rows)
             if one.state == RowState.SUBMITTED and one.queue_id in {queue_id, NO_QUEUE} and one.task_id in task_ids
         ]
         for answer in await tx.together((LOCK, {"keys": keys}), (FIND, {"keys": keys}))
     )
-    return Submitted(locked, {one.task_id for one in set(existing).difference(locked) if one.task_id})
+    return SubmittedRows(locked, {one.task_id for one in set(existing).difference(locked) if one.task_id})
 
 
-async def delete(tx: Transaction, locked: Sequence[Row]) -> int:
+async def delete(tx: Transaction, locked: Sequence[PrunableRow]) -> int:
     """Delete rows that this transaction has locked. Return their number."""
     return await execute_each(tx, transitions.DELETE, locked)
 
 
 async def remove_entries(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
     """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
-    wanted = {Row(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
-    locked = map(Row._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))
+    wanted = {PrunableRow(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
+    locked = map(PrunableRow._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))
     return await delete(tx, [one for one in locked if one in wanted])

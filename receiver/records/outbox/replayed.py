@@ -7,7 +7,7 @@ compares it with Orbit. Its `reason` says how far that has come. Stored rows hav
 
 from typing import Final
 
-_SOURCE: Final = "made by the replay of task "
+_REASON_PREFIX: Final = "made by the replay of task "
 UNCHECKED: Final = "it is not compared with Orbit yet"
 UNKNOWN_TO_ORBIT: Final = "Orbit does not know its key, but the same work may have run under another"
 NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
@@ -15,14 +15,14 @@ NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whet
 
 def unchecked_reason(task_id: str) -> str:
     """Return the `reason` of a row that is written for the replayed result of this task."""
-    return f"{_SOURCE}{task_id}; {UNCHECKED}"
+    return f"{_REASON_PREFIX}{task_id}; {UNCHECKED}"
 
 
 def is_unchecked(reason: str | None) -> bool:
     """Whether a refused row only waits for its replay to compare it with Orbit."""
-    return reason is not None and reason.startswith(_SOURCE) and reason.endswith(UNCHECKED)
+    return reason is not None and reason.startswith(_REASON_PREFIX) and reason.endswith(UNCHECKED)
 
 
 def is_held(reason: str | None) -> bool:
     """Whether a replay has left a refused row to a person."""
-    return reason is not None and reason.startswith(_SOURCE) and not reason.endswith(UNCHECKED)
+    return reason is not None and reason.startswith(_REASON_PREFIX) and not reason.endswith(UNCHECKED)

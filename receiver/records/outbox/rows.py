@@ -35,10 +35,10 @@ ENTRY_COLUMNS: Final = ", ".join(
     name if name.endswith("_at") else f"CAST({name} AS BINARY)"
     for name in "operation_key state handler created_at task_id reason queue_id due_at chosen_queue_id".split()  # noqa: SIM905
 )
-_OF_STATE: Final = "FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
+_WHERE_STATE: Final = "FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
 _SELECT_SAMPLE: Final = (
     "SELECT CAST(operation_key AS BINARY), created_at, due_at, CAST(reason AS BINARY) AS reason"
-    f" FROM receiver_outbox {_OF_STATE}"
+    f" FROM receiver_outbox {_WHERE_STATE}"
 )
 
 STATES_AND_QUEUES: Final = sql(
@@ -59,13 +59,15 @@ The index is ordered by `due_at`, which each step of priority moves a day back. 
 these days. A row that has failed goes to the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
-    f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_OF_STATE}"
+    f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_WHERE_STATE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MAX_ROWS}"
 )
-BEFORE_LATEST: Final = sql(f"SELECT due_at FROM receiver_outbox {_OF_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
-KEYED: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MAX_ROWS}")
-NAMES: Final = sql(
+NTH_LATEST_DUE_AT: Final = sql(
+    f"SELECT due_at FROM receiver_outbox {_WHERE_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count"
+)
+BY_KEYS: Final = sql(f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MAX_ROWS}")
+TASK_NAMES: Final = sql(
     "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
     " CAST(IF(JSON_VALID(request), request->>'$.labels.task', NULL) AS BINARY)"
     f" FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MAX_ROWS}"
@@ -75,11 +77,11 @@ ANY_FOR_OTHER_QUEUE: Final = sql(
     f"SELECT 1 FROM receiver_outbox WHERE state IN ('{RowState.WAITING}', '{RowState.BLOCKED}')"
     " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
 )
-ANSWERED: Final = sql(
+TASKS_WITH_RESULT: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
 )
-UNANSWERED_KEYS: Final = sql(
+KEYS_WITHOUT_RESULT: Final = sql(
     "SELECT GROUP_CONCAT(CAST(o.operation_key AS BINARY) SEPARATOR ' ')"
     " FROM receiver_outbox AS o FORCE INDEX (by_state) LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " ON v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
@@ -110,11 +112,11 @@ class OutboxEntry(NamedTuple):
 
 def parse_entry(columns: Sequence[Any]) -> OutboxEntry:
     """Return the entry with the values of `ENTRY_COLUMNS`."""
-    key, state, handler, created_at, *rest = _decoded(columns)
+    key, state, handler, created_at, *rest = _decode_texts(columns)
     return OutboxEntry(key, state, handler, valid_time(created_at), *rest)
 
 
-def _decoded(columns: Sequence[Any]) -> list[Any]:
+def _decode_texts(columns: Sequence[Any]) -> list[Any]:
     return [value.decode(errors="replace") if isinstance(value, bytes) else value for value in columns]
 
 
@@ -161,7 +163,7 @@ class Outbox:
 
     async def is_readable(self) -> bool:
         """Return whether the table exists and the account may read it."""
-        return await if_migrated(self._rows.fetch(KEYED, keys=[""])) is not None
+        return await if_migrated(self._rows.fetch(BY_KEYS, keys=[""])) is not None
 
     async def now(self) -> datetime:
         """Return the time by the database's clock."""
@@ -177,32 +179,32 @@ class Outbox:
 
     async def summary(self) -> OutboxSummary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""
-        groups, other_arguments = await self._groups(), await self.changed_keys()
-        if not groups and not other_arguments:
+        groups, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
+        if not groups and not changed_keys:
             return None
         refused: list[OutboxEntry] = []
-        found, served = OutboxSummary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
+        summary, served_queues = OutboxSummary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
         for state, queue_id in groups:
             if state == RowState.REFUSED:
-                refused += await self._page(state, queue_id)
+                refused += await self._read_page(state, queue_id)
             if state != RowState.WAITING:
                 continue
             if sample := await self._fetch(SAMPLE, state=state, queue_id=queue_id):
-                found = found._replace(
-                    waiting=found.waiting + min(len(sample), MAX_ROWS),
-                    behind_s=max(found.behind_s, await self._behind_s(queue_id, sample)),
-                    reason=found.reason or next((reason for _, _, reason in sample if reason), None),
-                    unserved=found.unserved + (() if queue_id in served else (queue_id,)),
+                summary = summary._replace(
+                    waiting=summary.waiting + min(len(sample), MAX_ROWS),
+                    behind_s=max(summary.behind_s, await self._max_lateness_s(queue_id, sample)),
+                    reason=summary.reason or next((reason for _, _, reason in sample if reason), None),
+                    unserved=summary.unserved + (() if queue_id in served_queues else (queue_id,)),
                 )
-        return found._replace(
+        return summary._replace(
             refused=len(refused),
-            held=await self.describe_tasks([one.key for one in refused if is_held(one.reason)]),
-            unchecked=sum(is_unchecked(one.reason) for one in refused),
-            changed=await self.describe_tasks(other_arguments),
+            held=await self.describe_tasks([entry.key for entry in refused if is_held(entry.reason)]),
+            unchecked=sum(is_unchecked(entry.reason) for entry in refused),
+            changed=await self.describe_tasks(changed_keys),
         )
 
-    async def _behind_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        sent_at = await self._submitted_at(queue_id, 0) or datetime.min  # noqa: DTZ901 - the columns have no zone
+    async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
+        sent_at = await self._nth_latest_submission(queue_id, 0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
             lateness(valid_time(created_at), valid_time(due_at), now, sent_at=sent_at, lease_s=LEASE_S)
@@ -224,18 +226,18 @@ class Outbox:
 
     async def describe_tasks(self, keys: Sequence[str]) -> TaskList:
         """Return these keys with a description of the first few tasks."""
-        rows = await if_migrated(self._fetch(NAMES, keys=list(keys[:MAX_NAMED]))) or ()
+        rows = await if_migrated(self._fetch(TASK_NAMES, keys=list(keys[:MAX_NAMED]))) or ()
         names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
         return TaskList(tuple(keys), tuple(names.get(key, key) for key in keys[:MAX_NAMED]))
 
     async def find_by_keys(self, *keys: str) -> list[OutboxEntry]:
         """Return the rows with these keys."""
-        return [parse_entry(row) for row in await self._rows.fetch_if_migrated(KEYED, keys=list(keys))]
+        return [parse_entry(row) for row in await self._rows.fetch_if_migrated(BY_KEYS, keys=list(keys))]
 
     async def without_other_queues(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
         """Leave out the rows about which the receiver of another queue must decide."""
         others = await self.other_queues() if entries else set()
-        return [one for one in entries if one.queue not in others]
+        return [entry for entry in entries if entry.queue not in others]
 
     async def pages(
         self,
@@ -248,77 +250,81 @@ class Outbox:
 
         `since` and `before` limit `due_at`, and `queues` the column `queue_id`.
         """
-        for state, queue_id in await self._groups():
+        for state, queue_id in await self._read_states_and_queues():
             if queues is not None and queue_id not in queues:
                 continue
             after = None if since is None else (since, "")
-            while state in states and (page := await self._page(state, queue_id, after, before)):
+            while state in states and (page := await self._read_page(state, queue_id, after, before)):
                 yield page
                 if len(page) < MAX_ROWS:
                     break
                 after = page[-1].due_at, page[-1].key
 
-    async def _page(
+    async def _read_page(
         self, state: str, queue_id: str, after: tuple[datetime, str] | None = None, before: datetime | None = None
     ) -> list[OutboxEntry]:
         at, key = after or (None, "")
-        place: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
-        return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)]
+        position: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
+        return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **position)]
 
     async def retry(self, entries: Sequence[OutboxEntry], *, to_this_queue: bool = False) -> int:
         """Make rows due. Return their number."""
-        return await self._change(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
+        return await self._update(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
 
     async def discard(self, entries: Sequence[OutboxEntry]) -> int:
         """Give up rows that are not submitted. Return their number."""
-        return await self._change(DISCARD, entries)
+        return await self._update(DISCARD, entries)
 
     async def resubmit(self) -> int:
         """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number."""
         count = 0
         async for entries in self.pages_without_result():
-            count += await self._change(RESUBMIT, entries)
+            count += await self._update(RESUBMIT, entries)
         return count
 
     async def pages_without_result(
         self, since: datetime | None = None, *, before: datetime | None = None
     ) -> AsyncIterator[list[OutboxEntry]]:
         """Return pages of this queue's rows that were submitted by now or `before`, and have no stored result."""
-        async for _, entries in self._submitted(before or await self.now(), since):  # the relay goes on meanwhile
+        async for _, entries in self._submitted_pages(before or await self.now(), since):  # the relay goes on meanwhile
             yield entries
 
     async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
         """Return about `most` of the rows of `unanswered`, at equal distances. `since` is from `start_of_latest`."""
-        given: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
-        found = []
-        for of_queue in (self._queue_id, NO_QUEUE):
-            ((text,),) = await self._fetch(UNANSWERED_KEYS, queue_id=self._queue_id, of_queue=of_queue, **given)
+        parameters: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
+        sample = []
+        for row_queue_id in (self._queue_id, NO_QUEUE):
+            ((text,),) = await self._fetch(
+                KEYS_WITHOUT_RESULT, queue_id=self._queue_id, of_queue=row_queue_id, **parameters
+            )
             keys = [key for key in (text or "").split() if key.isascii()]
             entries = await self.find_by_keys(*keys[:: -(1 + len(keys) // most)])
-            found += [one for one in entries if one.queue_id == of_queue and one.state == RowState.SUBMITTED]
-        return found
+            sample += [
+                entry for entry in entries if entry.queue_id == row_queue_id and entry.state == RowState.SUBMITTED
+            ]
+        return sample
 
     async def start_of_latest(self, count: int) -> datetime | None:
         """Return the time after which the last `count` rows were submitted, or None if there are not more than that.
 
         Rows that name this queue and rows that name none are counted apart, and the later time is returned.
         """
-        times = [await self._submitted_at(queue_id, count) for queue_id in (self._queue_id, NO_QUEUE)]
+        times = [await self._nth_latest_submission(queue_id, count) for queue_id in (self._queue_id, NO_QUEUE)]
         return max(filter(None, times), default=None)
 
-    async def _submitted_at(self, queue_id: str, skipped: int) -> datetime | None:
+    async def _nth_latest_submission(self, queue_id: str, skipped: int) -> datetime | None:
         state = RowState.SUBMITTED.value
-        found = await self._rows.fetch_if_migrated(BEFORE_LATEST, state=state, queue_id=queue_id, count=skipped)
-        return valid_time(found[0][0]) if found else None
+        rows = await self._rows.fetch_if_migrated(NTH_LATEST_DUE_AT, state=state, queue_id=queue_id, count=skipped)
+        return valid_time(rows[0][0]) if rows else None
 
     async def prunable_pages(self, before: datetime) -> AsyncIterator[list[OutboxEntry]]:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""
-        async for answered, _ in self._submitted(before):
-            yield answered
+        async for with_result, _ in self._submitted_pages(before):
+            yield with_result
         async for page in self.pages(RowState.DISCARDED, before=before):
             yield await self.without_other_queues(page)
 
-    async def _submitted(
+    async def _submitted_pages(
         self, before: datetime, since: datetime | None = None
     ) -> AsyncIterator[tuple[list[OutboxEntry], list[OutboxEntry]]]:
         """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without.
@@ -327,27 +333,35 @@ class Outbox:
         """
         names = await self.receiver_names()
         async for page in self.pages(RowState.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
-            mine = [one for one in page if one.queue == self._queue_id]
-            ids = [one.task_id for one in mine]
+            own_entries = [entry for entry in page if entry.queue == self._queue_id]
+            ids = [entry.task_id for entry in own_entries]
             found = {
-                row[0] for row in await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
+                row[0]
+                for row in await self._rows.fetch(TASKS_WITH_RESULT, names=names, queue_id=self._queue_id, task_ids=ids)
             }
-            yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
+            yield (
+                [entry for entry in own_entries if entry.task_id in found],
+                [entry for entry in own_entries if entry.task_id not in found],
+            )
 
     async def receiver_names(self) -> list[str]:
         """Return the names under which receivers have stored this queue's results."""
         return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 
-    async def _groups(self) -> list[list[str]]:
+    async def _read_states_and_queues(self) -> list[list[str]]:
         return await if_migrated(self._fetch(STATES_AND_QUEUES)) or []
 
-    async def _fetch(self, statement: Statement, **given: Parameter) -> list[list[Any]]:
-        return [_decoded(row) for row in await self._rows.fetch(statement, **given)]
+    async def _fetch(self, statement: Statement, **parameters: Parameter) -> list[list[Any]]:
+        return [_decode_texts(row) for row in await self._rows.fetch(statement, **parameters)]
 
-    async def _change(self, statement: Statement, entries: Sequence[OutboxEntry], **more: Parameter) -> int:
+    async def _update(self, statement: Statement, entries: Sequence[OutboxEntry], **extra_parameters: Parameter) -> int:
         count = 0
-        for queue_id in {one.queue_id for one in entries}:
-            values = {"queue_id": queue_id, "keys": [one.key for one in entries if one.queue_id == queue_id], **more}
+        for queue_id in {entry.queue_id for entry in entries}:
+            values = {
+                "queue_id": queue_id,
+                "keys": [entry.key for entry in entries if entry.queue_id == queue_id],
+                **extra_parameters,
+            }
             work = partial(Transaction.execute, statement=statement, parameters=values)
             count += (await self._lane.run(work, budget_s=CALL_TIMEOUT_S)).rowcount
         return count

@@ -65,7 +65,7 @@ class _SecondsAgo(TypeDecorator[int]):
 _HEX: Final = _Hex()
 _SECONDS_AGO: Final = _SecondsAgo()
 _NOW: Final = func.utc_timestamp(literal_column("6"))
-_SHARED: Final = TaskInsert(receiver_outbox).values(
+_BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
     state=literal_column(f"'{RowState.WAITING}'"), reason=null(), created_at=_NOW
 )
 """The part of the INSERT that all tasks share."""
@@ -73,19 +73,21 @@ _SHARED: Final = TaskInsert(receiver_outbox).values(
 
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
     """Return the INSERT, and remove what is no column from `row`. SQLAlchemy calls `request_hex` when it executes."""
-    upsert = _clause(upsert_for(row))
-    compared = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
-    if used := {name: value for name, value in compared.items() if f":{name}" in upsert.text}:
-        upsert = upsert.bindparams(**used)
+    upsert = _cached_clause(upsert_for(row))
+    upsert_values = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
+    if used_values := {name: value for name, value in upsert_values.items() if f":{name}" in upsert.text}:
+        upsert = upsert.bindparams(**used_values)
     due_at = bindparam("head_start_s", row.pop("head_start_s"), type_=_SECONDS_AGO)
-    insert = _SHARED.values(**row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request_hex))
+    insert = _BASE_INSERT.values(
+        **row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request_hex)
+    )
     # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
     insert._post_values_clause = upsert  # noqa: SLF001
     return insert
 
 
 @cache
-def _clause(text: str) -> TextClause:
+def _cached_clause(text: str) -> TextClause:
     return TextClause(to_named_style(text))
 
 

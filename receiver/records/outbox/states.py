@@ -56,7 +56,7 @@ REQUEST_TEXT: Final = f"CONVERT({REQUEST_BYTES} USING utf8mb4)"
 AFTER_KEYS: Final = "SUBSTRING(CAST(request AS BINARY), request_bytes + 1)"
 HAS_AFTER_KEYS: Final = "LENGTH(request) > request_bytes"
 
-_SEAM: Final = b'}{"keys":['
+_KEYS_BOUNDARY: Final = b'}{"keys":['
 """Where a request ends and its keys begin. No valid JSON contains this."""
 
 HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
@@ -65,8 +65,8 @@ HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
 
 def without_keys(column: bytes) -> bytes:
     """Return the request in the column `request`, whether or not keys follow it."""
-    request, seam, _ = column.partition(_SEAM)
-    return request + seam[:1]
+    request, boundary, _ = column.partition(_KEYS_BOUNDARY)
+    return request + boundary[:1]
 
 
 def valid_time(value: datetime | str) -> datetime:

@@ -23,41 +23,41 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter, Statement
     from orbit.protocol.http.celery import CeleryCall
 
-SEARCHED: Final = 1000
+MAX_ROWS_SEARCHED: Final = 1000
 """Celery's ids have no index here, so they are only searched among so many of the newest rows."""
-_SMALL_BYTES: Final = 8192
+_SMALL_REQUEST_BYTES: Final = 8192
 
 # Of a large request, the arguments are left out.
-_SHORTENED: Final = (
-    f"CAST(IF(request_bytes <= {_SMALL_BYTES}, {REQUEST_TEXT}, IF(JSON_VALID({REQUEST_TEXT}),"
+_SHORTENED_REQUEST: Final = (
+    f"CAST(IF(request_bytes <= {_SMALL_REQUEST_BYTES}, {REQUEST_TEXT}, IF(JSON_VALID({REQUEST_TEXT}),"
     f" JSON_REMOVE({REQUEST_TEXT},"
     f""" IF(LOCATE('"payload_version":"{PAYLOAD_VERSION}"', request), '$.payload.body', '$.payload')), ''))"""
     " AS BINARY)"
 )
-_OWN: Final = "queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
+_IS_FOR_QUEUE: Final = "queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
 _BY_STATE: Final = (
     "SELECT operation_key, queue_id, due_at FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = $state AND queue_id = $of_queue"
 )
-_WITH_ROWS: Final = "STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id, due_at)"
+_JOIN_FULL_ROWS: Final = "STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id, due_at)"
 
 PAGE: Final = sql(
-    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
+    f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
     " AND ($at IS NULL OR due_at < $at OR due_at = $at AND operation_key < $key)"
-    f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_WITH_ROWS}"
+    f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_JOIN_FULL_ROWS}"
     " ORDER BY due_at DESC, operation_key DESC"
 )
-NEXT: Final = sql(
-    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT {SEARCHED}) AS oldest {_WITH_ROWS}"
+NEXT_TO_SEND: Final = sql(
+    f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT {MAX_ROWS_SEARCHED}) AS oldest {_JOIN_FULL_ROWS}"
     f" WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} LIMIT $most"
 )
-KEYED: Final = sql(
-    f"SELECT {_SHORTENED}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
-    f" WHERE operation_key IN ($keys) AND {_OWN}"
+BY_KEYS: Final = sql(
+    f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    f" WHERE operation_key IN ($keys) AND {_IS_FOR_QUEUE}"
 )
-WITH_TEXT: Final = sql(
-    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE} ORDER BY due_at DESC LIMIT {SEARCHED})"
-    f" AS newest {_WITH_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
+KEYS_CONTAINING_TEXT: Final = sql(
+    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE} ORDER BY due_at DESC LIMIT {MAX_ROWS_SEARCHED})"
+    f" AS newest {_JOIN_FULL_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
     " ORDER BY due_at DESC LIMIT 20"
 )
 
@@ -106,30 +106,30 @@ class UnsentTasks:
 
     async def next_to_send(self, of_queue: str, most: int) -> list[UnsentTask]:
         """Return the first rows in the line of those that wait."""
-        return await self._read(NEXT, state=RowState.WAITING.value, of_queue=of_queue, most=most)
+        return await self._read(NEXT_TO_SEND, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
     async def find_by_keys(self, keys: Sequence[str]) -> list[UnsentTask]:
         """Return the rows with these keys, in any state."""
-        return await self._read(KEYED, keys=list(keys))
+        return await self._read(BY_KEYS, keys=list(keys))
 
     async def with_celery_id(self, celery_id: str) -> UnsentTask | None:
         """Return a row that waits, or was refused or given up, and whose task has this id."""
-        member = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
+        label_json = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:
                 keys = await self._rows.fetch_if_migrated(
-                    WITH_TEXT, state=state.value, of_queue=of_queue, member=member
+                    KEYS_CONTAINING_TEXT, state=state.value, of_queue=of_queue, member=label_json
                 )
-                for one in await self.find_by_keys([key for (key,) in keys]):
-                    if one.labels.get(ID_LABEL) == celery_id and not one.is_machinery:
-                        return one
+                for task in await self.find_by_keys([key for (key,) in keys]):
+                    if task.labels.get(ID_LABEL) == celery_id and not task.is_machinery:
+                        return task
         return None
 
-    async def _read(self, statement: Statement, **given: Parameter) -> list[UnsentTask]:
-        return [_unsent(*row) for row in await self._rows.fetch_if_migrated(statement, **given)]
+    async def _read(self, statement: Statement, **parameters: Parameter) -> list[UnsentTask]:
+        return [_parse_row(*row) for row in await self._rows.fetch_if_migrated(statement, **parameters)]
 
 
-def _unsent(text: bytes | None, *columns: Any) -> UnsentTask:
+def _parse_row(text: bytes | None, *columns: Any) -> UnsentTask:
     entry = parse_entry(columns)
     created_at = entry.created_at.replace(tzinfo=UTC)
     try:
