@@ -1,19 +1,22 @@
-"""An application's tasks, each defined once. This only combines the outbox, the router, the runner and schedules.
+"""`App` and `@app.task`: an application's tasks, each defined in one place.
 
-definition     `App`
-task           one of its tasks
-exactly_once   a task whose body runs as its result function
-back_pressure  keeps a backlog of such tasks in its queue
-once           recognises a task that is wholly inside `once`
-encrypted      the payload and the result of an encrypted task
-extension      how Celery and `django.tasks` add their tasks
-options        a task's defaults and its schedule
-queues         the names by which a process chooses its tasks
-retries        the exceptions of `retry_on`
-signatures     what a task's functions take and return, and whether a value would arrive changed
-gate           keeps a revoked task from running
-misspelt       finds the settings and task options that have no effect
-tables         checks the tables of a feature
-start          what `receiver work` settles with Orbit before it starts
-worker         runs the tasks beside a receiver
+This package only combines other parts: the outbox that submits tasks, the runner that executes them, the router that
+passes their results to functions, and Orbit's schedules.
+
+  definition       `App`
+  task             one of its tasks
+  options          a task's default options and its schedule
+  queues           the queue names by which a process chooses its tasks
+  retries          the option `retry_on`
+  signatures       a task's type annotations, and whether a value would survive the trip through JSON
+  exactly_once     a task whose function runs in the transaction that stores its result
+  back_pressure    keeps a backlog of such tasks in Orbit's queue
+  once             recognises a task whose whole function is inside `once`
+  encrypted        encrypts the payload and the result of a task
+  extension        how Celery and `django.tasks` add their tasks
+  gate             the worker's hooks around each task, which keep a revoked task from running
+  misspelt         finds settings and task options that have no effect
+  tables           checks the tables of a feature at startup
+  start            sets up the subscription and the schedules when `receiver work` starts
+  worker           runs the worker in a thread beside the receiver
 """

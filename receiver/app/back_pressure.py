@@ -1,12 +1,16 @@
-"""Keep a backlog of `exactly_once` tasks in its queue, where it takes turns with other queues and can be paused.
+"""Back-pressure for `exactly_once` tasks: keep their backlog in Orbit, where queues take turns and can be paused.
 
-Handing a payload back is much faster than most bodies. So a task keeps its slot, and its report waits, while the
-receiver of this process has two rounds of work: one that runs, and one that is ready. In a round, each of the
-receiver's transactions runs one slow body, or a group of short ones. Two sets of bodies can each reach that limit:
+The worker does not run such a task. It *hands the payload back* as the task's result, and a receiver then runs the
+task's function, its *body*, in the transaction that stores that result. Handing back is much faster than most bodies,
+so the backlog would pile up at the receiver.
 
-- Those that this worker has sent. It never hears of one that another receiver gets, so each only counts for as long as
-  two rounds would take here. A worker therefore adds about as much work as its own receiver can do.
-- Those that this receiver holds, from any worker. A body that has failed waits in Orbit, and never counts again.
+So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
+work: one that runs, and one that is ready. In a round, each of the receiver's transactions runs one slow body, or a
+batch of short ones. Two sets of bodies can each reach that limit:
+
+- Those that this worker has sent. It is never told about one that another receiver gets, so each only counts for as
+  long as two rounds would take here. A worker therefore adds about as much work as its own receiver can do.
+- Those that this receiver has received, from any worker. A body that has failed waits in Orbit, and never counts again.
 
 A worker may always have one body under way, so nothing that happens to a receiver can block its slots for good. All of
 this only decides when a report is sent. No guarantee depends on it.
@@ -36,12 +40,18 @@ _POLL_S: Final = GROUP_TARGET_S / 10
 
 
 class _PendingBody(NamedTuple):
+    """A body that has not finished. `name` is its task's, and `since` is when it was sent or received."""
+
     name: str
     since: float
 
 
 class BackPressure:
-    """The worker's thread calls `try_send` and `wait_to_send`. For the receiver's, this is its queue's `Observer`."""
+    """Limits the pending bodies of a receiver that runs this many `transactions` at once.
+
+    The worker's thread calls `try_send` and `wait_to_send`. The receiver's thread calls `arrived`, `called` and `left`,
+    because this object observes its queue of results.
+    """
 
     def __init__(self, transactions: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._limit_s = _ROUNDS * transactions * GROUP_TARGET_S
@@ -54,7 +64,7 @@ class BackPressure:
         self._mean_duration_s: dict[str, float] = {}
 
     def try_send(self, task: AssignedTask) -> bool:
-        """Count a task as handed back, unless it must wait. It never overtakes one that is waiting."""
+        """Count a task as handed back and return True, unless it must wait. It never overtakes one that is waiting."""
         return not self._waiting and self._try_reserve(task)
 
     async def wait_to_send(self, task: AssignedTask) -> None:
@@ -74,7 +84,7 @@ class BackPressure:
                 self._received_bodies[event.task_id] = _PendingBody(_task_name(event), self._clock())
 
     def called(self, event: Event, took_s: float) -> None:
-        """Learn how long a body takes, whether it has returned or failed."""
+        """Update the mean duration of a task's body after a call, whether that has returned or failed."""
         with self._lock:
             if (body := self._received_bodies.get(event.task_id)) is not None:
                 mean_s = self._duration_s(body)
@@ -103,7 +113,7 @@ class BackPressure:
         return sum(self._weight_s(body, now) for body in bodies.values()) >= self._limit_s
 
     def _weight_s(self, body: _PendingBody, now: float) -> float:
-        """Return a body's part of a round. One that is overdue counts as slow, whatever earlier calls have taken."""
+        """Return how many seconds of a round a body takes. An overdue one counts as slow, whatever its mean is."""
         return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
 
     def _is_overdue(self, body: _PendingBody, now: float) -> bool:
@@ -115,5 +125,6 @@ class BackPressure:
 
 
 def _task_name(task: AssignedTask | Event) -> str:
+    """Return the task's own name. It is in a label if one handler runs many tasks, as Celery's does."""
     handler = task.handler or ""
     return task.labels.get(TASK_LABEL, handler) if handler in CARRIERS else handler

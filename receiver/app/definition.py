@@ -1,14 +1,22 @@
 """`App`: one definition gives a task its name, its options, its worker, and the functions for its result.
 
-app = App()
+    app = App()
 
-@app.task("shop.charge", idempotent=True, max_attempts=5)
-def charge(order: Charge) -> Receipt: ...
+    @app.task("shop.charge", idempotent=True, max_attempts=5)
+    def charge(order: Charge) -> Receipt: ...
 
-@charge.on_success
-def paid(tx, event, receipt: Receipt): ...
+    @charge.on_success
+    def paid(tx, event, receipt: Receipt): ...
 
-session.execute(charge.statement(Charge(1999), key="order-17"))
+    session.execute(charge.statement(Charge(1999), key="order-17"))
+
+An App has two roles. As a `WorkerRunner`, it runs the tasks. Each function is registered as a *handler* under a
+*capability*, which is the task's name and versions. As a `Router`, it chooses the function that the receiver calls in
+the transaction that stores a result event.
+
+The *body* of an `exactly_once` task is its function, which runs in that transaction, after a worker has *handed back*
+the payload as the result; see `exactly_once`. A result can also carry an *outcome*, the follow-up work of a Celery
+task; see `receiver.flows.outcome`.
 """
 
 from __future__ import annotations
@@ -104,10 +112,12 @@ class App(Router, WorkerRunner):
         self._queues: tuple[str, ...] | None = None
         self._queue_by_capability: dict[Capability, str | None] = {}
         self._defined_tasks: set[tuple[str, str]] = set()
+        """The name and the queue name of each task that the application has defined."""
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], UserFunction] = {}
+        """The functions of the `exactly_once` tasks, by name and versions."""
         self._celery_names: set[str] = set()
         self._per_key_handlers = encrypted.PerKeyHandlers()
         self._resolution_functions: dict[str, UserFunction] = {}
@@ -163,9 +173,10 @@ class App(Router, WorkerRunner):
         return self._queues is None or name is None or name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
-        """Celery's queues take turns, and so do those of `exactly_once` tasks, which wait for bodies in their slots.
+        """Return the queue name with which a handler takes turns for the worker's slots, or None if it does not.
 
-        All other tasks have one order, because their `queue_name` only picks workers.
+        Celery's queues take turns, and so do those of `exactly_once` tasks, which wait for bodies in their slots. All
+        other tasks share one order, because their `queue_name` only picks workers.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
         return (
@@ -251,11 +262,11 @@ class App(Router, WorkerRunner):
         return {name for name, queue in self._defined_tasks.copy() if self._queues is None or queue in self._queues}
 
     def add_resolution(self, name: str, function: UserFunction) -> None:
-        """Name the function for a success that a person has decided on. Not for applications."""
+        """Register the function for a success that an operator has declared. Not for applications."""
         self._resolution_functions[name] = function
 
     def add_body(self, name: str, versions: str, body: UserFunction) -> None:
-        """Name the function for the payloads that a worker hands back. Not for applications."""
+        """Register the function of an `exactly_once` task for the payloads handed back. Not for applications."""
         self._bodies[name, versions] = body
 
     @property
@@ -264,9 +275,13 @@ class App(Router, WorkerRunner):
         return bool(self._bodies)
 
     def _function_for(self, event: Event) -> UserFunction | None:
-        """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
+        """Return the function to call for a result event, or None if the event is only stored.
+
+        Raises NoRoute for a handed-back payload whose body this process lacks. The task has not run yet, so the event
+        must wait for a process that has the body.
+        """
         if has_outcome(event):
-            return self._function_beside_end(event)
+            return self._function_for_outcome(event)
         if (versions := exactly_once.handed_back_versions(event)) is None:
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
             resolution = self._resolution_functions.get(event.handler or "") if is_resolved else None
@@ -284,9 +299,10 @@ class App(Router, WorkerRunner):
         return self._routes.get(name, self._routes.get(OTHER_TYPES, {})).get("SUCCEEDED") is not None
 
     def needs_row_at_once(self, name: str) -> bool:
-        """Whether the outbox must name a task of this type before its result is stored. Not for applications.
+        """Whether the outbox row of such a task must get its task id before the result is stored. Not for applications.
 
-        `task.result` finds a result through that row. Whoever sees the work of a function or a body may ask it at once.
+        `task.result` finds a result through that id. Anyone who sees the rows of a result function or a body may call
+        it at once.
         """
         if name in self._celery_names:
             return False
@@ -295,8 +311,11 @@ class App(Router, WorkerRunner):
             name == task_name for task_name, _ in self._bodies
         )
 
-    def _function_beside_end(self, event: Event) -> UserFunction | None:
-        """An end that only a later release can write waits for a process of that release."""
+    def _function_for_outcome(self, event: Event) -> UserFunction | None:
+        """Return the function for a result that carries an outcome, or None if a successor continues the task.
+
+        Raises NoRoute for an outcome that only a later release understands, so that it waits for such a process.
+        """
         try:
             is_continued = parse_result(event).continued
         except msgspec.ValidationError:
@@ -304,13 +323,18 @@ class App(Router, WorkerRunner):
         return None if is_continued else self.own_function_for(event)
 
     def _prepare_event(self, event: Event) -> Event:
+        """Return the event as the application's function sees it, with the task's own value as its result."""
         if has_outcome(event) and parse_result(event).encrypted is not None:
             note_decrypted()
         return strip_outcome(event)
 
     def _follow_up_writer(self) -> FollowUpWriter:
-        """A task of Celery has no key that an application could wait for, so its results need no look at the joins."""
-        from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks needs no lane
+        """Return the hook that writes follow-up work in the transaction that stores results.
+
+        An application cannot wait for a Celery task with `after`, because it has no key for it. So for Celery's
+        results, the hook need not query which tasks wait for them.
+        """
+        from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks need not load this
 
         return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 

@@ -1,8 +1,11 @@
-"""The payload and the result of an encrypted task.
+"""Encrypt and decrypt the payload and the result of an App's task that has the option `encrypted`.
 
-Its payload is an object whose only member has the ciphertext. Its result has the form of `receiver.flows.outcome`, even if
-nothing follows from it. A receiver of 0.6.0 refuses that form, and so never gives a function a ciphertext for a value.
-Stored tasks have both forms, so they may only grow.
+The stored payload is a JSON object whose only field has the ciphertext. The id of the encryption key is part of the
+task's handler version, so Orbit only gives the task to a worker that has this key.
+
+The stored result is wrapped in the format of `receiver.flows.outcome`, even if it has no follow-up work. A receiver of
+0.6.0 refuses that format, and so never passes a ciphertext to a function as if it were the value. Stored tasks have
+both formats, so fields may only be added to them.
 """
 
 from __future__ import annotations
@@ -51,21 +54,23 @@ _decode_payload: Final = msgspec.json.Decoder(_Payload).decode
 
 
 class PerKeyHandlers:
-    """Adds each of an App's handlers once more for each key. Django may have no settings yet when one is defined.
+    """Registers each of an App's handlers once more for each encryption key.
 
-    This holds for plain tasks too: one can be the next step of an encrypted task, or can just have lost the option.
+    That is deferred to `add_missing`, because Django may have no settings yet when a task is defined. Unencrypted tasks
+    get such handlers too: one can be the next step of an encrypted task, or can just have lost the option.
     """
 
     def __init__(self) -> None:
         self._add_functions: list[Callable[[str], None]] = []
         self._added_by_key: Counter[str] = Counter()
+        """For each key id, how many of the functions have been called with it."""
 
     def register(self, add_handler: Callable[[str], None]) -> None:
-        """Note a function that adds a handler for the key with an id."""
+        """Remember a function that adds a handler for the encryption key whose id it gets."""
         self._add_functions.append(add_handler)
 
     def add_missing(self) -> None:
-        """Raises SettingsError."""
+        """Call each function with each configured key that it has not had yet. Raises SettingsError."""
         try:
             for key in read_keys():
                 for add_handler in self._add_functions[self._added_by_key[key.id] :]:
@@ -76,14 +81,17 @@ class PerKeyHandlers:
 
 
 def encrypt_submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
-    """Return the payload and the options that are stored. Raises InvalidRequest and InvalidConfiguration."""
+    """Return the encrypted payload and the options to store. Raises InvalidRequest and InvalidConfiguration."""
     text = _canonical_json(payload)
     labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
     return _as_stored(encrypt(text), options | {"labels": labels})
 
 
 def encrypt_schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keyword arguments of `OrbitClient.schedule`. They repeat, so that a restart changes no schedule."""
+    """Encrypt the payload in the keyword arguments of `OrbitClient.schedule`.
+
+    The ciphertext is the same each time, so that a restart does not change the schedule.
+    """
     options: Any = plain
     payload, options = _as_stored(encrypt(_canonical_json(plain["payload"]), repeatable_for=plain["name"]), options)
     return {**options, "payload": payload}
@@ -95,7 +103,7 @@ def _as_stored(ciphertext: str, options: Options) -> tuple[object, Options]:
 
 
 def _canonical_json(payload: object) -> bytes:
-    """Equal payloads must have equal digests, whatever the order of their members."""
+    """Encode a payload with sorted keys, because equal payloads must have equal digests."""
     text = json_of(payload)
     try:
         return strict.canonical(strict.parse(text, max_bytes=len(text)))
@@ -104,7 +112,7 @@ def _canonical_json(payload: object) -> bytes:
 
 
 def decrypt_payload(version: str, stored: bytes) -> bytes:
-    """Return the JSON that the sender of a task with this version has given. Raises what `decrypt` raises."""
+    """Return a payload's plain JSON, decrypted if the handler `version` names a key. Raises what `decrypt` raises."""
     return stored if key_id_in(version) is None else decrypt(_decode_payload(stored).encrypted)
 
 
@@ -125,7 +133,7 @@ def handler_for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandle
 
 
 def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
-    """Return a handler that decrypts the payload for one of `handler_for_key`, and encrypts its result."""
+    """Wrap a handler of `handler_for_key`, so that its payload is decrypted and its result is encrypted."""
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
         plain = read_payload(handler, bytes(payload), context.labels)
@@ -144,7 +152,7 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
 
 
 def encrypt_result(value: object, task_id: str) -> object:
-    """Return the result for a task's value. One that cannot be a result stays as it is, so the runner refuses it."""
+    """Return the encrypted result for a task's value. An invalid value stays as it is, so the runner refuses it."""
     with suppress(TooLarge, Unfit):
         text = text_of(value, _LIMITS)
         return None if text is None else build_result(TaskOutcome(), task_id, **encrypt_to_members(text.encode()))
@@ -152,12 +160,12 @@ def encrypt_result(value: object, task_id: str) -> object:
 
 
 def encrypt_to_members(text: bytes) -> dict[str, object]:
-    """Return the members that stand for the JSON of a value in a result."""
+    """Encrypt a value's JSON, and return the fields that replace the value in a result."""
     return {ENCRYPTED: encrypt(text)}
 
 
 def encrypt_failure_details(details: object) -> dict[str, object]:
-    """Return the members that stand for the details of a failure in a result. Raises TooLarge and Unfit."""
+    """Return the fields that replace a failure's details in a result. Raises TooLarge and Unfit."""
     if (text := text_of(details, _LIMITS)) is None:
         return {}
     plain = msgspec.json.decode(text)
@@ -167,7 +175,10 @@ def encrypt_failure_details(details: object) -> dict[str, object]:
 
 @contextmanager
 def encrypting_failures(task_id: str) -> Iterator[None]:
-    """Encrypt the details of the outcome that a block raises. Of any other exception, Orbit only gets the class."""
+    """Encrypt the details of a WorkerFailure or WorkerCancelled that this block raises.
+
+    Of any other exception, Orbit only gets the class.
+    """
     try:
         yield
     except BaseException as error:

@@ -1,7 +1,12 @@
-"""A task that only changes the receiver's database: its worker hands the payload back, and its body gets the result.
+"""The option `exactly_once`, for a task that only changes the receiver's own database.
 
-So the body is the task's result function, with all that this guarantees. The result itself says that the body has not
-run. During a deploy, the worker's code and the receiver's can differ in that option.
+The worker does not run the task's function, its *body*. It *hands the payload back*: it returns the payload as the
+task's result. The receiver then calls the body in the transaction that stores this result. So the body is the task's
+result function, and commits exactly once, as every result function does.
+
+The result carries a marker that says that the body has not run yet. The task's definition could not tell that, because
+during a deploy, the worker's code and the receiver's can differ in this option. The marker also has the task's
+*versions*, which select the body.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 DEFAULT_OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
-"""Handing a payload back has no effect."""
+"""Handing a payload back has no side effect, so the worker's part can be repeated freely."""
 
 NO_ON_SUCCESS_MESSAGE: Final = (
     "with exactly_once, the task's own function is the one for its success; move on_success into it"
@@ -44,15 +49,15 @@ USE_ONCE_ADVICE: Final = (
 """The advice for a body that is too slow. Without the pause, a task could commit on a new worker and on an old one."""
 
 CELERY: Final = "celery"
-"""The versions of every payload that is a message of Celery."""
+"""The payload version of every Celery message, and the versions in the marker when one is handed back."""
 CELERY_WITH_END: Final = "celery-body"
-"""These versions mark a message whose end commits with its body. No receiver of 0.6.0 takes it."""
+"""The versions of a message whose follow-up work commits together with its body. No receiver of 0.6.0 takes it."""
 CELERY_ENCRYPTED: Final = "celery-encrypted"
 """These mean the same as CELERY, but keep an encrypted message from those receivers too."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
 MARKER_KEY: Final = "$exactly_once"
-"""It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""
+"""It sorts before `payload`, so a result in canonical JSON begins with it. Stored results have it, so it is fixed."""
 _LIMITS: Final = Limits()
 
 
@@ -65,9 +70,10 @@ _decode_handed_back: Final = msgspec.json.Decoder(_HandedBack).decode
 
 
 def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = False) -> dict[str, object]:
-    """Return the worker's result. With the task's id in it, no foreign data that a task returns can look like it.
+    """Return the worker's result for a payload. It has the task's id, so that no other task's data can look like it.
 
-    `quiet` says that the body's success needs no announcement. It is left out if the payload leaves no room for it.
+    `quiet` says that the body's success needs no announcement, which is an extra task that runs Celery's signals and
+    callbacks. The flag is left out if the payload leaves no room for it.
     """
     result = {MARKER_KEY: f"{task_id} {versions}", "payload": payload}
     marked = result | {"quiet": True}
@@ -75,12 +81,12 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
 
 
 def is_handed_back(task_id: str, result: str) -> bool:
-    """Whether the canonical result of this task is one of `hand_back`."""
+    """Whether this task's result, as canonical JSON, begins with the marker."""
     return result.startswith(_result_prefix(task_id))
 
 
 def awaits_body(task_id: str, result: str | None) -> bool:
-    """Whether a body must run for this result. The end of an ordinary Celery task has the same mark."""
+    """Whether a body must run for this result. The outcome of an ordinary Celery task has the same marker, but none."""
     if result is None or not is_handed_back(task_id, result):
         return False
     return not result.startswith(HANDED_BACK + task_id + WITH_END)
@@ -109,7 +115,7 @@ def handed_back_payload(event: Event) -> bytes:
 
 
 def can_skip_announcement(event: Event) -> bool:
-    """Whether the worker that has handed the payload back has found that a success needs no announcement."""
+    """Whether the worker has set `quiet` in `hand_back`, so that the body's success needs no announcement."""
     return _decode_handed_back(event.result or "").quiet
 
 
@@ -131,12 +137,12 @@ def _fits_in_result(result: object) -> bool:
 
 
 def takes_tx(function: Callable[..., Any]) -> bool:
-    """Whether a body wants the transaction."""
+    """Whether a body has a parameter `tx`, which gets the transaction."""
     return "tx" in inspect.signature(function).parameters
 
 
 def without_tx(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that only shows the body's other parameters, which a task's payload is checked against."""
+    """Return a stand-in with the body's signature less `tx`, against which the task's payload is checked."""
 
     @wraps(function)
     def stand_in(*_: object) -> None: ...
@@ -148,15 +154,19 @@ def without_tx(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def versions_of(handler: RegisteredHandler) -> str:
-    """Return what tells apart the definitions of one name."""
+    """Return the handler version and the payload version, which tell apart the definitions of one task name."""
     return f"{handler.capability.handler_version} {handler.capability.payload_version}"
 
 
 def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
-    """Return what a worker runs instead of the body. Raises InvalidConfiguration."""
+    """Return the handler that a worker runs instead of the body: it validates the payload and hands it back.
+
+    Raises InvalidConfiguration.
+    """
     if handler.takes_context:
         raise InvalidConfiguration(
-            f"task {handler.capability.handler}: with exactly_once, the function takes its payload, and `tx` if it needs"
+            f"task {handler.capability.handler}: with exactly_once, the function takes its payload,"
+            " and `tx` if it needs"
             " the transaction; it has no context"
         )
 
@@ -175,7 +185,7 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
 
 
 def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> UserFunction:
-    """Return the body in the form that a receiver calls."""
+    """Wrap the body as a function of `(tx, event)`, which the receiver calls with the handed-back payload."""
     signature = inspect.signature(body)
     payload_parameters = [] if handler.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
 

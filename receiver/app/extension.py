@@ -1,6 +1,7 @@
-"""The one way by which another framework's tasks reach an App. Celery and `django.tasks` use it; it is not for users.
+"""The internal plugin interface by which another framework adds its tasks to an App. Celery and `django.tasks` use it.
 
-Every process that imports `receiver` loads the extensions. So each imports its framework only when it is in use.
+`receiver/__init__.py` registers both extensions. The App, Django's discovery and `receiver work` then call their hooks.
+Every process that imports `receiver` loads the extensions, so each imports its framework only when that is in use.
 """
 
 from __future__ import annotations
@@ -37,19 +38,19 @@ class WorkOptions(NamedTuple):
 
 
 class IgnoredSetting(NamedTuple):
-    """A setting or an option that has no effect, with what to do about it."""
+    """A setting or a task option that has no effect. `todo` tells the user what to do about it."""
 
     reason: str
     todo: str
 
 
 class Companion(Protocol):
-    """What a framework runs beside the worker of `receiver work`."""
+    """A framework's own services, which run beside the worker of `receiver work`."""
 
     hostname: str
     """The worker's name in the framework."""
     waits_for_tasks: bool
-    """Whether a drain lasts until the running tasks end, unless the command limits it."""
+    """Whether a graceful shutdown (a drain) lasts until the running tasks end, unless the command limits it."""
 
     async def check_start(self, lanes: LanePool) -> None:
         """Raise StartRefused or DatabaseError if the worker must not start. Safe to cancel."""
@@ -61,7 +62,7 @@ class Companion(Protocol):
 
 
 class Extension(Generic[AppT]):
-    """A framework. Its methods do nothing for an App that does not use it. They can raise SettingsError."""
+    """The hooks of one framework. They do nothing for an App that does not use it, and can raise SettingsError."""
 
     def app_for(self, found: object) -> AppT | None:
         """Return the App that stands for one of the framework's objects, or None for any other object."""
@@ -70,7 +71,7 @@ class Extension(Generic[AppT]):
         """Prepare a Django project's App, whose modules with tasks are about to be imported."""
 
     def after_discovery(self, project: AppT) -> None:
-        """Join a Django project's App, whose modules with tasks are imported."""
+        """Attach the framework to a Django project's App, after the modules with tasks have been imported."""
 
     def add_tasks(self, app: AppT) -> None:
         """Give the App the tasks that the framework has got since the last call."""
@@ -80,7 +81,7 @@ class Extension(Generic[AppT]):
         return ()
 
     def ignored(self, app: AppT, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Return what the framework accepts although it was meant for us. Settings named in `checked` are left out."""
+        """Return the options that were meant for us but have no effect. Skip the settings named in `checked`."""
         return ()
 
     def encryption_options(self, app: AppT) -> Mapping[str, object]:

@@ -1,7 +1,14 @@
-"""Keep a revoked task from running, apply back-pressure, and tell which results nobody waits for.
+"""The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task.
 
-Only a worker asks for revocations, never the body of an `exactly_once` task. Otherwise, a replay would lose the rows
-of a body whose revocation came too late.
+They do three things:
+
+- They keep a revoked (cancelled) task from running.
+- They apply `back_pressure` to `exactly_once` tasks.
+- They tell Orbit which results nobody waits for, so that it can deliver those later, in batches.
+
+The function of an `exactly_once` task, its *body*, runs in the receiver, after the worker has handed the payload back
+as the result. Revocations are only checked in the worker, never before a body. Otherwise, a replay of results after a
+restore would lose the rows of a body whose revocation came too late.
 """
 
 from __future__ import annotations
@@ -29,20 +36,24 @@ if TYPE_CHECKING:
 
 
 class AppGate:
-    """The `Gate` of an App's worker."""
+    """Implements the runner's protocol `Gate`. A `Word` is an attempt's outcome, and None lets the task go on.
+
+    `receiver work` sets the three attributes once its receiver has started.
+    """
 
     def __init__(self, app: App) -> None:
         self._app = app
         self.has_blocked: Callable[[], bool] | None = None
-        """Whether a task waits for others with `after`. None unless the receiver of this process has the App as its
-        handler. Every result is urgent then, because another handler can do anything with it."""
+        """Returns whether any task waits for others with `after`. It is None unless the receiver of this process has
+        the App as its handler. Every result is urgent then, because another handler can do anything with it.
+        """
         self.revoked: RevocationReader | None = None
         """None in a worker without the application's database."""
         self.back_pressure: BackPressure | None = None
         """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:
-        """Return what can revoke a task."""
+        """Return the query for a task's revocations, or None if it cannot be revoked. Celery's gate overrides this."""
         return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
     async def check(self, task: AssignedTask) -> Word | None:
@@ -60,7 +71,7 @@ class AppGate:
         return call.word
 
     def try_report(self, task: AssignedTask, result: str | None) -> bool:
-        """Only a payload that is handed back can have to wait."""
+        """Whether a success can be reported now. Only a payload that is handed back can have to wait."""
         if self.back_pressure is None or not exactly_once.awaits_body(task.task_id, result):
             return True
         return self.back_pressure.try_send(task)
@@ -71,12 +82,13 @@ class AppGate:
             await self.back_pressure.wait_to_send(task)
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether a success has neither a function, nor a body, nor a next step."""
+        """Whether a success can be delivered late, because no result function, body or other task waits for it."""
         if self.has_blocked is None or self.has_blocked():
             return False
         return self._is_only_stored(task.handler, task, result)
 
     def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
+        """Whether the receiver would store this success of the task `name` without running or sending anything."""
         if self._app.has_function_for_success(name):
             return False
         if result is None or not exactly_once.is_handed_back(task.task_id, result):

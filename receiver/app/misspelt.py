@@ -1,6 +1,7 @@
-"""The warnings about settings and task options that have no effect. The start, `doctor` and Django's `check` show them.
+"""Find settings and task options that have no effect, usually because their names are misspelt.
 
-They name what is wrong, but never a value, which may be a key.
+A worker's startup, `receiver doctor` and Django's `check` show them as warnings. A warning names what is wrong, but
+never a value, which may be an encryption key.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
 def _misspelt_settings(
     environment_settings: Mapping[str, str], project_settings: Mapping[str, object]
 ) -> Iterator[IgnoredSetting]:
+    """Yield a warning for each name that only resembles one of our settings."""
     settings = {**environment_settings, **project_settings}
     for name in sorted(settings.keys() - set(SETTINGS)):
         if (intended := similar_setting(name)) is None:
@@ -48,7 +50,7 @@ def _misspelt_settings(
 
 
 def _invalid_encryption() -> Iterator[IgnoredSetting]:
-    """These are only read when a task is sent, so nothing else would report them now."""
+    """Check the encryption settings. They are only read when a task is sent, so nothing else would report them now."""
     for read in (encrypts_all, configured_keys):
         try:
             read()

@@ -1,4 +1,8 @@
-"""Recognise a task whose whole function is inside `once`, and which is therefore safe to repeat."""
+"""Recognise a task whose whole function is decorated with `once`.
+
+`once` runs a function in a database transaction that commits only once for each task, however often the task is
+retried. Such a task is therefore safe to repeat, and its definition makes it idempotent by default.
+"""
 
 from __future__ import annotations
 
@@ -12,5 +16,8 @@ DEFAULT_MAX_ATTEMPTS: Final = 10
 
 
 def is_wholly_once(function: object) -> bool:
-    """A decorator around `once` copies the mark, but does not count, because it can have effects of its own."""
+    """Whether `once` is the outermost decorator of this function.
+
+    Another decorator around it copies the marker, but does not count, because it can have side effects of its own.
+    """
     return function is not None and getattr(function, MARKER_ATTRIBUTE, None) is function

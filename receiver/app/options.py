@@ -1,4 +1,8 @@
-"""The options of a task's definition: the defaults of its submissions, and its schedule."""
+"""Validate the options of `@app.task`, and split them into the defaults of its submissions and its schedule.
+
+An option can come from three places, and a later one wins: the App's `defaults`, the task's definition, and the call
+that submits it. Definitions are checked when they are imported, so that a mistake shows before any task is sent.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,7 @@ def parse_app_defaults(setting: object, where: str) -> TaskDefaults:
 
 
 def submission_defaults(name: str, options: TaskOptions) -> Options:
-    """Return the options that each submission starts with. Raises what `build_row` raises, so already at the import."""
+    """Return the options that each submission starts with. A trial `build_row` raises their errors at the import."""
     check_option_names(options, TaskOptions.__annotations__)
     if misplaced := options.keys() & set(after.OPTIONS):
         raise TypeError(f"{min(misplaced)} belongs in a submission, and not in @app.task")
@@ -96,7 +100,7 @@ def submission_defaults(name: str, options: TaskOptions) -> Options:
 
 
 def merge_options(defaults: Options, overrides: Options) -> Options:
-    """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
+    """Return the options of one submission. Either `delay_s` or `not_before` in the call replaces both defaults."""
     if misplaced := overrides.keys() & _WORKER_OPTIONS:
         raise TypeError(f"{min(misplaced)} is for the worker, so it belongs in @app.task, and not in a submission")
     check_option_names(overrides, Options.__annotations__)
@@ -132,6 +136,7 @@ def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) 
 
 
 def _check_timing(name: str, options: TaskOptions) -> None:
+    """Validate a schedule's timing as Orbit would. Raises InvalidConfiguration, and warns of a doubtful time zone."""
     try:
         timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:

@@ -1,4 +1,8 @@
-"""The names by which a process chooses its tasks. No task has one in Orbit: a worker just declares fewer handlers."""
+"""Parse and check queue names, such as "mail", by which a worker process chooses the tasks that it runs.
+
+A task's definition gives it a `queue_name`, and `App.queues` has the names that a process serves. These are not Orbit's
+queues, and Orbit does not store them with a task. A worker just registers only the handlers of its queue names.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +41,9 @@ def parse_queue_names(value: object) -> tuple[str, ...]:
 
 
 def version_for_queue(queue_name: str) -> str:
-    """Return the version of a handler that exists once for each queue. Stored tasks have it, so it never changes.
+    """Return a handler version that encodes a queue name, for a handler that is registered once for each queue.
 
-    Releases up to 0.4.0 have given v1 to the tasks of all queues.
+    Stored tasks have these versions, so they may never change. Releases up to 0.4.0 gave v1 to the tasks of all queues.
     """
     if queue_name == DEFAULT_QUEUE:
         return "v1"
@@ -49,7 +53,7 @@ def version_for_queue(queue_name: str) -> str:
 
 
 def queue_name_in_version(version: str) -> str | None:
-    """Return the queue whose name `version_for_queue` has written out, or None."""
+    """Return the queue name in a version of `version_for_queue`, or None if it is the default queue or a hash."""
     version = plain_version(version)
     return version.removeprefix("queue.") if version.startswith("queue.") else None
 

@@ -1,4 +1,8 @@
-"""`retry_on`: the exceptions with which a task has certainly failed, so that another attempt is safe."""
+"""The task option `retry_on`: the exceptions after which a task has certainly failed, so that another attempt is safe.
+
+After any other exception, Orbit cannot know what the task has already done. This module wraps a task's function so that
+the listed exceptions become a retryable `WorkerFailure`, which tells Orbit that it may try again.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ _log: Final = logging.getLogger("orbit.sdk.runner.call")
 
 
 class DeclaredFailure(WorkerFailure):
-    """Stands for an `error` of `retry_on`. Its details are the cause by which Orbit counts failed tasks."""
+    """The failure that is reported for an `error` listed in `retry_on`. Orbit groups failed tasks by its details."""
 
     def __init__(self, error: Exception, *, retryable: bool = True) -> None:
         super().__init__(TASK_RAISED, retryable, {"exception": class_name(error), "line": portable_line(error)})
@@ -36,7 +40,7 @@ class DeclaredFailure(WorkerFailure):
 
 
 def parse_retry_on(option: object) -> ExceptionClasses:
-    """Read the option: None, a class, or several. Raises InvalidConfiguration."""
+    """Validate the option, which is None, an exception class, or several. Raises InvalidConfiguration."""
     if option is None:
         return ()
     classes: tuple[Any, ...] = (
@@ -54,13 +58,14 @@ def parse_retry_on(option: object) -> ExceptionClasses:
             )
         if issubclass(exception_class, WorkerFailure | WorkerCancelled):
             raise InvalidConfiguration(
-                f"retry_on: {exception_class.__name__} reports an outcome itself; raise WorkerFailure(code, retryable=True)"
+                f"retry_on: {exception_class.__name__} reports an outcome itself; raise WorkerFailure(code,"
+                " retryable=True)"
             )
     return classes
 
 
 def may_retry(error: BaseException, classes: ExceptionClasses) -> bool:
-    """Whether an exception is of `retry_on`. A group is if all its members are."""
+    """Whether an exception is an instance of `classes`. An exception group counts if all its members are."""
     return all(is_a(member, *classes) and not is_a(member, WorkerFailure, WorkerCancelled) for member in members(error))
 
 
@@ -93,7 +98,7 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
 def _raise_if_declared(
     error: Exception, classes: ExceptionClasses, handler: RegisteredHandler, context: TaskContext
 ) -> None:
-    """Raise the failure for an exception of `retry_on`, and log it as the runner logs any other."""
+    """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`."""
     worker_failures: list[Any] = [member for member in members(error) if is_a(member, WorkerFailure)]
     others = [member for member in members(error) if not is_a(member, WorkerFailure)]
     if not others or not all(may_retry(member, classes) for member in others):

@@ -1,4 +1,9 @@
-"""What a task's functions take and return: how payloads and results reach them, and which payloads they accept."""
+"""Use a task's type annotations to decode its payload and its result, and to warn of values that JSON would change.
+
+Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
+example if its type has no annotation. `Task` calls these functions when a task is defined, when it is submitted, and
+when its function returns. A *handler* is a task's function in the form that a worker calls.
+"""
 
 from __future__ import annotations
 
@@ -50,20 +55,22 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
             second_parameter.name
         ):
             warn(
-                f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload; put"
+                f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload;"
+                " put"
                 f" {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
         if handler.function is not function or not unwritable(return_type):  # otherwise `register` has warned
             _check_result_type(f"task {name}", return_type)
-    # Unlike a client, an app can submit no payload at all. So the default holds for every type; see `label_explicit_none`.
+    # Unlike a client, an app can submit no payload at all. So the parameter's default applies whatever its type is.
+    # `label_explicit_none` tells that case from a payload of None.
     default = next(iter(inspect.signature(handler.function).parameters.values())).default
     return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
 
 
 def label_explicit_none(handler: RegisteredHandler, options: Options) -> Options:
-    """Return the options for a payload that was given as None, so that the function gets None and not its default."""
+    """Label a submission whose payload is an explicit None, so that the function gets None and not its default."""
     if handler.default is None or handler.default is inspect.Parameter.empty:
         return options
     try:
@@ -100,7 +107,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
 
 
 def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function for a success as a Router calls it, which is without the result."""
+    """Adapt an `on_success(tx, event, result)` to the Router, which calls it with only `tx` and `event`."""
     if (name := _result_parameter(function)) is None:
         return function
     if (result_annotation := _get_type_hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
@@ -147,8 +154,8 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
         for index, annotation in enumerate(annotations)
         if annotation not in (inspect.Parameter.empty, *annotations[:index])
     ]
-    # Results are read `exact`. Where a type says nothing, a float then arrives as a Decimal, which is no change and
-    # slow to compare. It only matters where a type names Decimal, because a union may then choose another class.
+    # Results are really decoded with `exact`, which turns an untyped float into a Decimal. That is no change, and it is
+    # slow to compare. So this check only uses it if the type names Decimal, where a union may choose another class.
     return [
         Decoder(annotation, exact=Decimal in classes_in(annotation, inside_models=True))
         for annotation in declared or [Any]
@@ -156,7 +163,7 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
 
 
 def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
-    """Return a handler that calls `check_result` for what it returns, because only the worker has the value itself."""
+    """Wrap a handler so that `check_result` sees its return value. Only the worker has that value before encoding."""
 
     def checked(value: object) -> object:
         # Decided by the value, as in the runner, because a decorator can hide that a function is async.
@@ -182,6 +189,7 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
 
 
 def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
+    """Describe the first difference between a value and what a reader would decode, or return None."""
     # The runner reports a value that is too large or has no JSON, and a reader one that does not fit its type.
     if value is None or size_of(value) > RESULT_BYTES_MAX:
         return None
@@ -195,6 +203,7 @@ def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]])
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:
+    """Return the name of the third positional parameter of an `on_success`, or None if it takes no result."""
     parameters = [
         parameter
         for parameter in inspect.signature(function).parameters.values()
@@ -220,7 +229,7 @@ def _check_result_type(owner: str, annotation: Any) -> None:
 
 
 def _find_lost_field(annotation: Any) -> str | None:
-    """Name a field that a model needs, but does not find in its own JSON."""
+    """Describe a required field of a Pydantic model that would be missing from the model's own JSON, or return None."""
     models: list[Any] = [cls for cls in classes_in(annotation, inside_models=True) if is_model(cls)]
     for model in models:
         for name, field in model.model_fields.items():

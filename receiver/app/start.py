@@ -1,4 +1,8 @@
-"""What `receiver work` settles with Orbit before it takes any work: permissions, subscription and schedules."""
+"""The requests that `receiver work` makes to Orbit at startup, before it takes any work.
+
+It checks the permissions of its credential, finds or creates the *subscription* through which Orbit delivers results,
+and brings Orbit's schedules in line with the App's definitions.
+"""
 
 from __future__ import annotations
 
@@ -94,6 +98,7 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
 
 
 async def _declare(client: OrbitClient, schedule: dict[str, Any]) -> Schedule:
+    """Create or update a schedule. Raises InvalidConfiguration if Orbit refuses its definition."""
     try:
         return await client.schedule(**schedule)
     except InvalidRequest as error:

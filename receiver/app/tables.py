@@ -1,4 +1,7 @@
-"""Check the tables of a feature before a worker takes a task."""
+"""Check at startup that the tables of an optional feature, such as Celery's result backend, exist and are writable.
+
+Otherwise, a worker would only find out after it has run a task, when it cannot store the outcome.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
 
 
 async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -> None:
-    """Raise StartRefused if a feature could not write its tables, such as the end of a task that has run.
+    """Raise StartRefused if the `feature` could not write one of its tables. No data is changed.
 
     Also raises NotCommitted and CommitUnconfirmed. Safe to cancel.
     """

@@ -1,4 +1,9 @@
-"""`Task`: what `@app.task` makes of a function."""
+"""`Task`: the object that `@app.task` returns for a function.
+
+An application uses it to submit the task through the outbox, to read its result, to cancel it, and to register its
+*result functions*, which run in the transaction that stores a result. The App takes `handler` from it, which is the
+function in the form that a worker calls. With `exactly_once`, it also takes `body`, which the receiver calls instead.
+"""
 
 from __future__ import annotations
 
@@ -109,6 +114,7 @@ class Task(Generic[T, R, F]):
             visible_function, name, options.get("version", "v1"), options.get("payload_version", "v1")
         )
         self._base_handler = dataclasses.replace(base_handler, is_idempotent=options.get("idempotent") is True)
+        """The function with its types, before it is wrapped for retries, encryption or `exactly_once`."""
         self._retry_on = retry_on
         self.handler, self.body = self._build_handler_and_body(self._base_handler)
         """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""
@@ -116,7 +122,7 @@ class Task(Generic[T, R, F]):
         self._check_exactly_once(options)
         self._encrypted = options.get("encrypted")
         if self._encrypted is not None:
-            should_encrypt(name, self._encrypted)  # only for its check
+            should_encrypt(name, self._encrypted)  # only to raise for an invalid value
         self._schedule = build_schedule(name, self._base_handler, options)
         if self._schedule and options.get("payload", UNSET) is None:
             self._schedule |= label_explicit_none(self._base_handler, cast("Options", self._schedule))
@@ -229,9 +235,8 @@ class Task(Generic[T, R, F]):
 
     def _prepare_submission(self, payload: Any, key: str | None, overrides: Options) -> tuple[Any, str, Options]:
         """Check a submission, and return its payload as it is stored, its key, and all its options."""
-        options = merge_options(
-            self._defaults, overrides
-        )  # first, because a payload's fields are often passed as options
+        # The options are checked first, because a common mistake is to pass a payload's fields as options.
+        options = merge_options(self._defaults, overrides)
         if payload is None:
             options = label_explicit_none(self._base_handler, options)
         elif payload is UNSET:
@@ -249,15 +254,15 @@ class Task(Generic[T, R, F]):
         return payload, key, options
 
     def _inherits_encryption(self, key: str | None) -> bool:
-        """Whether a submission is encrypted because its sender is.
+        """Whether a submission is encrypted because the running task or result function has decrypted data.
 
-        A key that the application has chosen can also come from a plain sender, and the outbox would refuse the second
-        of the two as a different task. The keys of `django.tasks` are our own.
+        This does not apply to a key that the application has chosen. An unencrypted sender could use the same key, and
+        the outbox would refuse the second of the two as a different task. The keys of `django.tasks` are our own.
         """
         return self._encrypted is None and (key is None or self.name == DJANGO_TASK) and has_decrypted()
 
     def _result_readers(self) -> list[Decoder]:
-        """All versions of a name share their result functions."""
+        """Return the decoders of this task's result. All versions of a name share their result functions."""
         success_functions = [task._on_success for task in self._app.tasks if task.name == self.name]  # noqa: SLF001 - this class
         return result_readers(self._function, next(filter(None, success_functions), None))
 
@@ -270,9 +275,8 @@ class Task(Generic[T, R, F]):
         key, queue_id = plain(key), self._defaults.get("queue_id")
         if session is None:
             return self._app._cancel_task(self.name, key, queue_id)  # noqa: SLF001 - hidden from users only
-        from receiver.outbox.statement import (
-            build_companion_statement,  # a process that writes with Django needs no SQLAlchemy
-        )
+        # A process that writes with Django needs no SQLAlchemy.
+        from receiver.outbox.statement import build_companion_statement
 
         return session.execute(build_companion_statement((revocations.INSERT, build_revocation(key, queue_id))))
 

@@ -1,4 +1,8 @@
-"""The worker of `receiver work`. It has its own thread and event loop, so that no task can hold up the results."""
+"""Run the worker of `receiver work`, which executes tasks, beside the receiver, which stores their results.
+
+The worker has its own thread and event loop, so that no task can hold up the results. A `Shutdown` has two signals:
+`drain` lets the running tasks finish, and `hard` stops them. This module passes them between the two loops.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,8 @@ async def running_worker(
 ) -> AsyncIterator[None]:
     """Run the worker until `shutdown`. Leaving the context waits for its drain, and raises the error that ended it.
 
-    Whichever side ends first makes the other one drain, so that a supervisor restarts the whole process. If leaving is
-    cancelled, the thread drains by itself.
+    If either the worker or the receiver ends, the other one drains too, so that a supervisor restarts the whole
+    process. If leaving is cancelled, the thread drains by itself.
     """
     drain_requested: Future[None] = Future()
     stop_requested: Future[None] = Future()

@@ -1,25 +1,32 @@
-"""The outbox: a task is submitted if, and only if, the application's transaction commits.
+"""The transactional outbox: a task is submitted if, and only if, the application's transaction commits.
 
     session.add(order)
     session.execute(outbox.task("shop.charge", {"cents": 1999}, key="order-17"))
 
-request, keys         the row of a task, and its key if it is submitted without one
-after                 the row of a task that waits for others
-statement             the guards around the INSERT for SQLAlchemy
-autocommit            whether a connection of SQLAlchemy commits each statement
-connections, alone    blocking connections of our own: their pool, and those that use a DSN
-outages               when a running task waits for MySQL to take what it sends
-tenants               which outbox gets a task after its connection has changed to another database
-progress              a task's state and result, as the application gets them
-relay                 submits the committed rows; it runs in every receiver
-ways                  whether a relay sends rows without a claim, claims them, or leaves them to the leader
-lead, marks           the one relay that looks for new rows, and those that it has sent without a claim
-sending               submits rows, if possible through the worker of the relay's process
-outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
-commits               waits for the server's next COMMIT, so that the relay need not poll
-revoked               how a worker looks up whether a task is revoked
+The application inserts the task as a row of `receiver_outbox`. These modules build and write that row:
 
-The SQL is in `receiver.records.outbox`, which begins with the states of a row, and with who changes them.
+  request, keys      build the row, and its idempotency key if the caller gives none
+  after              the option that makes a task wait for other tasks
+  statement          the INSERT for SQLAlchemy, with its safety checks
+  autocommit         detects a SQLAlchemy connection that commits each statement
+  connections        a pool of blocking connections, for writes outside the application's transaction
+  dsn_connections    the same pool, and single connections, opened with ORBIT_RECEIVER_DSN
+  outages            retries a running task's writes while MySQL is unavailable
+  tenants            chooses the outbox if the connection has changed to another database
+  progress           a task's state and result, as the application reads them
+
+The *relay* is a loop in every receiver, which submits the committed rows to Orbit:
+
+  relay              the loop itself
+  leadership         elects the one relay of a queue that polls for new rows
+  dispatch           decides whether a relay sends rows at once, claims them first, or leaves them to the leader
+  unclaimed          tracks the rows that the leader has sent without a claim
+  sending, outcome   submit rows, and turn Orbit's answer into each row's next state
+  poll_timer         decides when to poll next
+  commits            waits for the server's next COMMIT, so that an idle relay need not poll
+  revoked            lets a worker query whether a task is revoked
+
+The SQL is in `receiver.records.outbox`, whose docstring lists the states of a row and who changes them.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,10 @@
-"""The option `after`: a task that is written as `blocked`, with the keys of the tasks that it waits for. No I/O.
+"""The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-The keys follow the request in its column, as `receiver.records.outbox.states` describes, until `receiver.flows.checks`
-moves them into a join. Stored rows have this form, so it may only grow.
+Such a task is written into the outbox in the state `blocked`. The keys that it waits for are appended to its request,
+in the same column, as `receiver.records.outbox.states` describes. Later, `receiver.flows.checks` moves them into a
+*join*, a row that counts how many of these tasks have finished.
+
+Rows of earlier releases have this format, so fields may only be added to it.
 """
 
 from __future__ import annotations
@@ -20,24 +23,25 @@ from receiver.records.outbox.states import RowState
 
 MAX_KEYS: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
+"""The names of the two task options that this module reads."""
 
 _MAX_KEYS_IN_ERROR: Final = 5
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
 
 
 class After(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a task waits for."""
+    """The keys of the tasks to wait for. With `any_end`, any outcome of them counts, and not only a success."""
 
     keys: Annotated[tuple[_Key, ...], msgspec.Meta(min_length=1)]
     any_end: bool = False
 
 
 decode_after: Final = msgspec.json.Decoder(After).decode
-"""Reads what follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
+"""Decodes the JSON that follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
 
 
 def parse_after(key: str, option: object, any_end: object) -> After | None:
-    """Read the two options of the task with this key, or return None if it need not wait. Raises InvalidRequest."""
+    """Validate the two options of the task `key`. Return None if it need not wait. Raises InvalidRequest."""
     if any_end not in (True, False):
         raise InvalidRequest("after_any_end: must be True or False")
     if option is None:
@@ -58,7 +62,7 @@ def parse_after(key: str, option: object, any_end: object) -> After | None:
 
 
 def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
-    """Return the values of `row_of` for a task that waits."""
+    """Return a row of `build_row`, changed so that its task waits for `after`."""
     return row | {
         "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
         "state": RowState.BLOCKED.value,
@@ -67,20 +71,22 @@ def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
 
 
 def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
-    """Return the keys that the outbox must have before a row is written.
+    """Return the keys that this row waits for, which must be in the outbox before it is written.
 
-    A replay needs none. A restore may have removed their rows, and that must not keep a result from being stored.
+    During a replay of stored results, none are required. A restore from a backup may have removed their rows, and that
+    must not keep a result from being stored.
     """
     after_hex = row["request_hex"][2 * row["request_bytes"] :]
     return decode_after(bytes.fromhex(after_hex)).keys if after_hex and REPLAYED_TASK.get() is None else ()
 
 
 def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-    """Raise InvalidRequest unless the query has found all keys. So tasks cannot wait for each other in a circle."""
+    """Raise InvalidRequest unless `rows` has all keys. A task can thus only wait for earlier ones, never in a cycle."""
     existing = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
     if unknown := [key for key in keys if key not in existing]:
         more = f" and {len(unknown) - _MAX_KEYS_IN_ERROR} more" if len(unknown) > _MAX_KEYS_IN_ERROR else ""
         raise InvalidRequest(
-            f"after: the outbox has no task with the key {', '.join(unknown[:_MAX_KEYS_IN_ERROR])}{more}; submit it first, to the"
+            f"after: the outbox has no task with the key {', '.join(unknown[:_MAX_KEYS_IN_ERROR])}{more};"
+            " submit it first, to the"
             " same queue"
         )

@@ -1,8 +1,12 @@
-"""Learn of each COMMIT on the server at once, so that an idle relay need not poll for it.
+"""Get notified of each COMMIT on the MySQL server, so that an idle relay need not poll the outbox.
 
-WAIT_FOR_EXECUTED_GTID_SET returns when a transaction with a given number is committed, and a server numbers its own
-transactions one by one. This is only a hint: it says nothing about the outbox, and behind a proxy the number may never
-come. So the relay polls by the clock until a wait has seen its number, and again after any doubt.
+The relay is the loop that submits the outbox's rows to Orbit. Only the leading relay (`leadership`) runs this watch.
+
+A server numbers its own transactions consecutively, with GTIDs (global transaction ids). WAIT_FOR_EXECUTED_GTID_SET
+returns when the transaction with a given number has committed, so waiting for the next number waits for any COMMIT.
+
+This is only a hint: it says nothing about the outbox, and behind a proxy the number may never come. So the relay polls
+on a timer until a wait has seen the predicted number, and goes back to the timer after anything unexpected.
 """
 
 from __future__ import annotations
@@ -20,11 +24,11 @@ if TYPE_CHECKING:
     from receiver.outbox.poll_timer import PollTimer
 
 WAIT_TIMEOUT_S: Final = 3
-"""The length of one wait. The server goes on with it after a receiver has stopped, so it is short."""
+"""The length of one wait. It is short, because the server continues a wait after its receiver has stopped."""
 RETRY_AFTER_S: Final = 30.0
-"""After a wait has failed, the relay polls by the clock for so long."""
+"""After a wait has failed, the relay polls on a timer for this long."""
 MIN_CONNECTIONS: Final = 9
-"""Storing can use eight connections, and the wait keeps one more busy."""
+"""Storing results can use eight connections, and the watch keeps one more busy."""
 CALL_TIMEOUT_S: Final = 5.0
 
 _READ_SETTINGS: Final = sql(
@@ -38,7 +42,7 @@ _log: Final = get_logger(__name__)
 
 
 class GtidPosition(NamedTuple):
-    """What a server has committed. `executed` is a set of GTIDs, such as `uuid:1-41,other:1-7`."""
+    """What a server has committed. `server` is its UUID, and `executed` a GTID set such as `uuid:1-41,other:1-7`."""
 
     gtid_mode: str
     server: str
@@ -60,18 +64,19 @@ class GtidPosition(NamedTuple):
 
 
 async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
-    """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
+    """Return why a relay cannot watch this server's commits, or None if it can. Raises NotCommitted. Safe to cancel."""
     return find_connection_shortage(allowance) or await _find_unsuitable_setting(lane)
 
 
 def find_connection_shortage(allowance: Allowance) -> str | None:
-    """Return why a relay cannot have a connection for its waits, or None."""
+    """Return why the receiver's connection limit leaves no connection for the watch, or None if it leaves one."""
     if allowance.most < MIN_CONNECTIONS:
         return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {MIN_CONNECTIONS} connections"
     return "the server has had no connection left" if allowance.crowded else None
 
 
 async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
+    """Return which setting of the server rules the watch out, or None."""
     settings = dict(await lane.read(lambda tx: tx.fetch(_READ_SETTINGS), budget_s=CALL_TIMEOUT_S))
     if settings.get("gtid_mode") not in {"ON", "ON_PERMISSIVE"} or settings.get("log_bin") != "ON":
         return "the server does not have both gtid_mode=ON and a binary log"
@@ -79,22 +84,23 @@ async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
 
 
 class CommitWatch:
-    """Follows the server's commits for one relay. Its waits raise NotCommitted, and are safe to cancel."""
+    """Watches the server's commits for one relay. Its async methods raise NotCommitted, and are safe to cancel."""
 
     def __init__(self, poll_timer: PollTimer) -> None:
         self._poll_timer = poll_timer
         self._position: GtidPosition | None = None
         self._fallback_reason: str | None = None
+        """Why the relay polls on a timer, as it was last logged."""
         self._retry_at = 0.0
         self._check_settings_at = 0.0
 
     @property
     def is_watching(self) -> bool:
-        """Whether it has a position to wait from."""
+        """Whether the watch has started, and so has a position to wait from."""
         return self._position is not None
 
     async def start(self, lane: Lane) -> None:
-        """Follow the server from now on, unless that cannot work, or has failed a short time ago."""
+        """Start watching, unless the server cannot support that, or the watch has failed a short time ago."""
         if time.monotonic() < self._retry_at:
             return
         if time.monotonic() >= self._check_settings_at and (reason := await _find_unsuitable_setting(lane)):
@@ -126,18 +132,18 @@ class CommitWatch:
         return False
 
     def note_seen(self, executed: str | None) -> None:
-        """Let the next wait pass over the commits that a poll has already seen."""
+        """Let the next wait skip the commits in the GTID set `executed`, which a poll has already seen."""
         if self._position is not None and executed is not None:
             seen = self._position._replace(executed=executed)
             self._position = seen if seen.follows(self._position) else self._position
 
     def stop(self) -> None:
-        """Let the relay poll by the clock."""
+        """Stop watching, so that the relay polls on a timer."""
         self._position = None
         self._poll_timer.note_watch_stopped()
 
     def give_up(self, reason: str) -> None:
-        """Stop, and do not start again for `RETRY_AFTER_S`."""
+        """Stop, log the reason if it is new, and do not start again for `RETRY_AFTER_S`."""
         self.stop()
         self._retry_at = time.monotonic() + RETRY_AFTER_S
         if reason != self._fallback_reason:

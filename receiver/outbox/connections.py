@@ -1,7 +1,10 @@
-"""Blocking connections of our own, for a caller that cannot await and must not join the application's transaction.
+"""A pool of blocking MySQL connections, for a caller that cannot await and must not use the application's transaction.
 
-`alone` opens them with ORBIT_RECEIVER_DSN, and `receiver.django.sending` with Django's settings. No two processes ever
-use the same one. They are kept by process id, because a server such as uWSGI forks without running Python's hooks.
+Senders of tasks use it to insert a row into the outbox, and to read results. The pool is abstract: `dsn_connections`
+opens its connections with ORBIT_RECEIVER_DSN, and `receiver.django.sending` with Django's settings.
+
+No two processes ever use the same connection. Idle connections are stored by process id, because a server such as uWSGI
+forks without running Python's fork hooks.
 """
 
 from __future__ import annotations
@@ -21,18 +24,22 @@ T = TypeVar("T")
 
 LOCK_TIMEOUT_S: Final = 10
 ANSWER_TIMEOUT_S: Final = 2 * LOCK_TIMEOUT_S
-"""The deadline for each answer. MySQL ends a wait for a lock sooner, so that this does not look like an outage."""
+"""The timeout for each answer. MySQL ends a lock wait sooner, so that a lock does not look like an outage."""
 
 IS_READ_ONLY: Final = "{is_read_only}"
-"""A query for `fetch` saves a round trip if it adds a row that begins with NULL under this condition."""
+"""A placeholder in a query for `fetch`, which becomes a condition that is true on a read-only server. A query that
+returns a row beginning with NULL under this condition saves the round trip of a separate check.
+"""
 
 _STALE_MESSAGE: Final = "the server is read-only, so its rows may be out of date"
 _MAX_IDLE: Final = 8
 _idle_connections: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
-"""Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
+"""By process id and database. A forked child leaves its parent's alone, because closing them would end them."""
 _MAX_SENDERS: Final = 10
 _sender_limits: Final[dict[int, Semaphore]] = {}
-"""By process, so that a thousand greenlets do not use up MySQL's connections. A holder waits for no other pool."""
+"""One semaphore for each process, so that a thousand greenlets do not use up MySQL's connections. Whoever holds it
+waits for no other pool.
+"""
 
 
 class OwnConnections(ABC):
@@ -43,13 +50,14 @@ class OwnConnections(ABC):
     error: type[Exception]
     """The base class of the driver's errors."""
     retry_on: tuple[type[Exception], ...]
+    """The errors after which a call is tried once more, on a new connection."""
 
     @abstractmethod
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
         """Like `commit`, but raises `failure` for the errors in `retry_on`."""
 
     def commit(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
-        """Commit statements, and a task's row if there is one. After a driver's error, the task may be there."""
+        """Commit the statements `before`, and a task's row if there is one. After an error, they may have committed."""
 
         def write(connection: Any, _is_new: bool) -> None:
             if len(before) + (row is not None) <= 1:
@@ -64,11 +72,12 @@ class OwnConnections(ABC):
             self._borrow(write)
 
     def fetch(self, query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
-        """Return the committed rows of a query from the primary. Raises `failure` after an error of the database.
+        """Return the committed rows of a query from the primary server. Raises `failure` after a database error.
 
-        Each read asks for the primary, because even one stale answer would fail a task whose message or chord it lacks.
-        If a new connection is read-only too, that is an outage for a caller that waits for MySQL. Any other gets the
-        rows of that server, so that a view can still show results during maintenance.
+        Each read checks that it is on the primary, because a single stale answer would fail a task whose message or
+        chord is missing from it. If a new connection is read-only too, that is an outage for a caller that waits out
+        outages (see `outages`). Any other caller gets the rows of that server, so that a web page can still show
+        results during maintenance.
         """
         from orbit.mysql.connection.primary import is_on_primary, read_only_condition  # most senders never read
 
@@ -106,8 +115,8 @@ class OwnConnections(ABC):
     def _borrow(self, use: Callable[[Any, bool], T]) -> T:
         """Call `use` with an idle or a new connection, and with whether it is new.
 
-        After an error in `retry_on`, there is a second try with a new connection. A task keeps its key, so this also
-        settles an INSERT that got no answer.
+        After an error in `retry_on`, there is a second try with a new connection. A task keeps its idempotency key, so
+        it is also safe to repeat an INSERT that got no answer.
         """
         idle = _idle_connections.setdefault((os.getpid(), self.database), LifoQueue(_MAX_IDLE))
         errors: tuple[type[Exception], ...] = (*self.retry_on, NoPrimary)

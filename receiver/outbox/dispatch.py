@@ -1,6 +1,11 @@
-"""What a relay does with the rows that its poll has found. No I/O.
+"""Decide what a relay does with the outbox rows that its poll has found. No I/O.
 
-Any way is safe, because Orbit recognises a key that is sent twice. The choice only saves work and time.
+The relay is the loop that submits these rows to Orbit, and one relay of each queue is the leader. To *claim* rows is to
+commit an UPDATE that keeps other relays away from them for a while. The leader can save that commit and send a few rows
+at once. Other relays normally leave the rows to the leader.
+
+Every action is safe, because Orbit recognises an idempotency key that is sent twice. The choice only saves work and
+time.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Role(Enum):
-    """Who has the lead, from the view of one relay."""
+    """A relay's part in the leader election. STANDBY means that another relay is the leader."""
 
     LEADER = auto()
     STANDBY = auto()
@@ -26,43 +31,46 @@ class Role(Enum):
 
 
 class Action(Enum):
-    """The rows are left to the leader, sent as they were read, or claimed.
-
-    A leader can first pass the lead on. Then it claims the rows, or leaves them to the next leader.
-    """
+    """What to do with the polled rows."""
 
     SKIP = auto()
+    """Do nothing, because there are no rows, or they are the leader's."""
     SEND_UNCLAIMED = auto()
+    """Send the rows as the poll has read them."""
     CLAIM = auto()
+    """Claim a batch, and then send it."""
     RESIGN_AND_CLAIM = auto()
+    """Give the leadership to a relay whose worker is less busy, but still claim and send these rows."""
     RESIGN_AND_SKIP = auto()
+    """Give up the leadership, and leave the rows to the next leader."""
 
 
 class RelayStatus(NamedTuple):
-    """What a relay knows of itself."""
+    """The facts about a relay that the decision depends on."""
 
     can_start_task: bool
-    """A task that it sends now can be expected to start at once."""
+    """Whether a task that it sends now can be expected to start at once."""
     max_unclaimed: int
-    """So many rows may go without a claim now."""
+    """How many rows it may send without a claim now."""
     has_own_work: bool
-    """Its last batch was full, or its process has just written a row, which its own worker could start sooner."""
+    """Whether its last batch was full, or its process has just written a row that its worker could start sooner."""
     can_hand_over: bool = False
-    """The rows are all for workers with other queue names, and the next leader would get them at once."""
+    """Whether all rows are for workers with other queue names, and the next leader would get them at once."""
 
 
 def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
-    """Return the role of a relay whose `session_id` should have the lock. The poll has found it with `lock_holder`."""
+    """Compare the MySQL session that holds the leader's lock, if any, with this relay's own session."""
     if lock_holder is None:
         return Role.NO_LEADER
     return Role.LEADER if lock_holder == session_id else Role.STANDBY
 
 
 def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) -> set[str]:
-    """Return the values of `queue_id` whose rows only receivers of one name send. `receiver_queues` has each name's queue.
+    """Return the values of the column `queue_id` whose rows may be sent without a claim.
 
-    Only those rows can do without a claim: Orbit knows a key for each application, and another name may have another
-    one. A row without a queue could also go to another queue.
+    `receiver_queues` has the queue of each receiver name that uses this database. A row needs no claim if only
+    receivers of one name can send it. Orbit recognises a key within one application, and a receiver of another name may
+    belong to another one. A row without a queue could also be sent to another queue.
     """
     if receiver_queues.count(own_queue_id) != 1:
         return set()
@@ -70,7 +78,7 @@ def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) ->
 
 
 class DispatchPolicy:
-    """Chooses for one relay. It remembers which rows it has left to the leader."""
+    """Chooses the actions of one relay. It remembers the rows that it has left to other relays."""
 
     def __init__(self) -> None:
         self._skipped_keys: Set[str] = frozenset()
@@ -78,7 +86,10 @@ class DispatchPolicy:
         self._handed_over_keys: Set[str] = frozenset()
 
     def choose(self, polled: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
-        """Return the way for the due rows. UNCLAIMED only holds for rows that are `queues_with_one_sender`."""
+        """Return the action for the polled rows. `now` is a monotonic time in seconds.
+
+        After SEND_UNCLAIMED, the caller must still claim the rows unless `queues_with_one_sender` allows them.
+        """
         is_handed_over = not self._handed_over_keys.isdisjoint(polled.keys)
         if role is Role.STANDBY:
             is_overdue = self._has_overdue_row(polled.keys, now)
@@ -88,7 +99,7 @@ class DispatchPolicy:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
-        if status.can_hand_over and not is_handed_over:  # if they come back, no worker in the line takes them
+        if status.can_hand_over and not is_handed_over:  # if they come back, no waiting relay wants them
             self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP
         if not status.can_start_task:
@@ -98,13 +109,14 @@ class DispatchPolicy:
         )
 
     def _choose_while_busy(self, now: float) -> Action:
-        if now < self._may_resign_at:  # the lead has just come back, so nobody better was waiting for it
+        """Resign in favour of a relay whose worker is free, but not with every batch."""
+        if now < self._may_resign_at:  # the leadership has just come back, so no better relay was waiting for it
             return Action.CLAIM
         self._may_resign_at = now + STANDBY_PAUSE_S
         return Action.RESIGN_AND_CLAIM
 
     def _has_overdue_row(self, keys: Set[str], now: float) -> bool:
-        """A leader that works marks each row within STANDBY_S."""
+        """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now."""
         if now < self._next_overdue_check_at:
             return False
         earlier_keys, self._skipped_keys, self._next_overdue_check_at = self._skipped_keys, keys, now + STANDBY_PAUSE_S

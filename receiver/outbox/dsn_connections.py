@@ -1,4 +1,8 @@
-"""Connections of our own that use a DSN: pooled ones for tasks and results, and single ones for all else."""
+"""Open blocking MySQL connections of our own, with the DSN in ORBIT_RECEIVER_DSN.
+
+Synchronous code uses these when it has no connection of the application, for example to send a Celery task.
+`DSNConnections` is the pool for writing tasks and reading results. `single_connection` is for everything else.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ class DSNConnections(OwnConnections):
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-        """Like `commit`, but raises `failure` after any error of the database."""
+        """Like `commit`, but raise `failure` after any database error, and wake the relays of this process."""
         try:
             self.commit(row, before)
         except pymysql.MySQLError as error:

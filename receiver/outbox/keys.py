@@ -1,8 +1,10 @@
-"""The key of a task that is submitted without one, and whether a replay gives it the same arguments. No I/O.
+"""Generate the idempotency key of a task that is submitted without one, and compare such tasks after a replay. No I/O.
 
-Such a task normally gets a new key, and so always runs. But a replay calls a result function again, and what that
-submits must then be the tasks that Orbit already has. So there, the key follows from the event. It does not follow from
-the payload, because an `AUTO_INCREMENT` number or a time in it would differ in the replay.
+Such a task normally gets a random key, and so always runs. Tasks that a *result function* submits are different. That
+is the application's function for the result event of another task, and a *replay*, as after a restore from a backup,
+calls it again. What it submits then must be the tasks that Orbit already has. So there, the key is *derived* from the
+event. It is not derived from the payload, because an `AUTO_INCREMENT` number or a time in the payload would differ in
+the replay.
 """
 
 from __future__ import annotations
@@ -21,24 +23,26 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
 
 DERIVED_PREFIX: Final = "de71bed0"
-"""Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
+"""Marks a key as derived, for the relay. The key still has the format of an id, which `django.tasks` hands out."""
 _DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 DJANGO_TASK: Final = "django.task"
-"""The name of all tasks of `django.tasks`. Beside the arguments, their payload has times, which differ in a replay."""
+"""The handler name of all `django.tasks` tasks. Besides the arguments, their payload has times that a replay changes.
+"""
 
 
 class DerivedKey(str):
     """A key that was just derived. The first task that is written with it counts, whatever the payload of a later one.
 
-    It is a class, because an application can also pass such a text as its own key, as in `key=event.key`.
+    It is a class of its own, because an application can also pass the same text as an explicit key, as in
+    `key=event.key`.
     """
 
     __slots__ = ()
 
 
 def generate_key(name: str) -> str:
-    """Return the key for a task of this name that has none. Raises NotDerivable."""
+    """Return a key for the task `name`: a derived one in a result function, else a random one. Raises NotDerivable."""
     if (origin := ORIGIN.get()) is None or origin.has_ended:
         return new_id()
     if origin.event_id is None:
@@ -51,7 +55,7 @@ def generate_key(name: str) -> str:
 
 
 def derive_key(text: str) -> DerivedKey:
-    """Return the key that follows from a text."""
+    """Return a key that depends only on `text`."""
     return DerivedKey(DERIVED_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
 
 
@@ -61,12 +65,12 @@ def is_derived(key: str) -> bool:
 
 
 def share_digest(digests: str | None, other_digests: str | None) -> bool:
-    """Whether two values of `DIGEST_LABEL` show that their tasks have the same arguments."""
+    """Whether two values of the label `DIGEST_LABEL` have a digest in common, so their tasks have equal arguments."""
     return not set((digests or "").split()).isdisjoint((other_digests or "").split())
 
 
 def has_same_arguments(replayed: SubmitTask, first: Task) -> bool:
-    """Whether a replay has given a task the arguments with which Orbit has it."""
+    """Whether a task from a replay has the same arguments as the `first` task with its key, which Orbit has."""
     if share_digest((replayed.labels or {}).get(DIGEST_LABEL), (first.labels or {}).get(DIGEST_LABEL)):
         return True
     return canonical_arguments(replayed.handler, bytes(replayed.payload)) == canonical_arguments(

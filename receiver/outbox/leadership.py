@@ -1,7 +1,11 @@
-"""Choose the one relay of a queue that looks for new rows, so that further workers cost the database little.
+"""Leader election among the relays of one queue, so that additional workers cost the database little.
 
-The leader holds a named lock of MySQL, and the others wait for it. The lock only saves work: whoever sends a row, and
-however often, Orbit recognises its key. So no transaction checks it, and a row that the leader leaves is anybody's.
+Every receiver runs a relay, the loop that submits the outbox's rows to Orbit. Only the leader polls eagerly for new
+rows. It holds a named lock in MySQL (GET_LOCK), and the other relays wait for that lock.
+
+The lock only saves work, and correctness does not depend on it: whoever sends a row, and however often, Orbit
+recognises its idempotency key. So no transaction checks the lock, and any relay may send a row that the leader has
+left.
 """
 
 from __future__ import annotations
@@ -28,12 +32,13 @@ if TYPE_CHECKING:
     from receiver.outbox.poll_timer import PollTimer
 
 SESSION_TIMEOUT_S: Final = 2 * WAIT_TIMEOUT_S
-"""After so long, the server takes the lock from a leader that is frozen or whose host is gone."""
+"""After this long without a statement, the server ends the session of a frozen or lost leader, and so frees the lock.
+"""
 LOCK_RETRY_S: Final = 1.0
-"""A relay that others would serve better does not wait in line. It looks so often whether the lock is left over."""
+"""A relay that could not start a task at once does not queue for the lock. It checks this often whether it is free."""
 
 _RAISE_SLOW_LOG_LIMIT: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_TIMEOUT_S}")
-"""Otherwise, every idle wait could be in the server's slow query log."""
+"""Without this, every idle wait could appear in the server's slow query log."""
 _ACQUIRE_LOCK: Final = sql(
     "SELECT IF(IS_USED_LOCK($name) = CONNECTION_ID() OR GET_LOCK($name, $wait_s), CONNECTION_ID(), NULL)"
 )
@@ -42,10 +47,10 @@ _VERSION: Final = sql("SELECT VERSION()")
 
 
 class Leadership:
-    """One relay's claim to the lead. It has a connection of its own, on which the leader also waits for commits.
+    """One relay's part in the election. It has a connection of its own, on which the leader also watches for commits.
 
-    `session` is the server's id of that connection while it has the lock. `can_start_task` says whether this relay could have a
-    task started at once.
+    `can_start_task` says whether a task that this relay sends could start at once. Such relays are preferred as
+    leaders.
     """
 
     def __init__(
@@ -58,29 +63,33 @@ class Leadership:
         # All databases of a server share the names of locks.
         self.lock_name = "receiver-relay-" + hashlib.sha256(f"{lanes.database} {queue_id}".encode()).hexdigest()[:32]
         self.session_id: int | None = None
+        """MySQL's id of the connection while it holds the lock, and None while this relay is not the leader."""
         self._prepared_connection_id = 0
         self._resigning = asyncio.Event()
         self._has_lost_lock = False
 
     @property
     def can_resign_now(self) -> bool:
-        """Whether `resign` would act at once. A wait for a COMMIT cannot be interrupted."""
+        """Whether `resign` would take effect at once. A running wait for a COMMIT cannot be interrupted."""
         return self._poll_timer.holds_watch or not self.watch.is_watching
 
     def resign(self) -> None:
-        """Let a relay that waits for the lock have it."""
+        """Give up the leadership, so that a relay that waits for the lock gets it."""
         self.session_id = None
         self._resigning.set()
         self._poll_timer.release_watch()
 
     def note_lost(self, session_id: int) -> None:
-        """Learn that a poll has not found the lock with this session, whose connection has probably ended."""
+        """Resign because a poll has found that this session lacks the lock. Its connection has probably ended."""
         if session_id == self.session_id:
             self._has_lost_lock = True
             self.resign()
 
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
-        """Take part until `draining`. Cancelling this closes the connection, which releases the lock."""
+        """Take part in the election until `draining` is set. Cancelling closes the connection, and so frees the lock.
+
+        `allowance` is the receiver's limit on its number of connections.
+        """
         while True:
             try:
                 reason = commits.find_connection_shortage(allowance) or await self._run_election(allowance, draining)
@@ -94,19 +103,20 @@ class Leadership:
                 await asyncio.sleep(commits.RETRY_AFTER_S)
 
     async def _run_election(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
-        """Return why this relay cannot lead, or None after `draining`."""
+        """Compete for the lock for as long as possible. Return why this relay cannot lead, or None after `draining`."""
         ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
         async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
-            # The relay polls after each COMMIT, just when this process reads on after a COMMIT of its own. With only
-            # one connection to read, an idle receiver would log in again and again.
+            # The relay polls after each COMMIT, just when this process reads after a COMMIT of its own. With only one
+            # idle connection for both reads, an idle receiver would open a new one again and again.
             with allowance.keeping_one_more():
                 while not (allowance.crowded or draining.is_set()):
                     await self._step(lane, allowance)
         return commits.find_connection_shortage(allowance)
 
     async def _step(self, lane: Lane, allowance: Allowance) -> None:
+        """Run one round: release the lock after `resign`, acquire it if possible, and as leader wait for a COMMIT."""
         if self._resigning.is_set():
             self._resigning.clear()
             self.session_id = None
@@ -116,7 +126,7 @@ class Leadership:
                 self._has_lost_lock = False
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(LOCK_RETRY_S)
-        is_new_leader = self.session_id is None  # the leader before may have left rows
+        is_new_leader = self.session_id is None  # the previous leader may have left rows
         if is_new_leader or not self.watch.is_watching:
             can_start_task = self._can_start_task()
             self.session_id = await lane.read(
@@ -132,7 +142,7 @@ class Leadership:
                 self._poll_timer.note_activity()
         has_commit = self.watch.is_watching and (is_new_leader or await self.watch.wait(lane))
         async with _keep_in_use(lane, allowance):
-            # A busy relay may not get to a pause for long, and after SILENCE_S the server would end this session.
+            # A busy relay may not pause for a long time, and the server ends a session after SESSION_TIMEOUT_S.
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
                     if has_commit:
@@ -141,6 +151,7 @@ class Leadership:
                         await self._resigning.wait()
 
     async def _acquire_lock(self, transaction: Transaction, wait_s: int) -> int | None:
+        """Wait up to `wait_s` seconds for the lock. Return the id of the session if it now holds the lock."""
         if self._prepared_connection_id != transaction.connection_id:
             await transaction.execute(_RAISE_SLOW_LOG_LIMIT)
             self._prepared_connection_id = transaction.connection_id
@@ -150,7 +161,10 @@ class Leadership:
 
 @asynccontextmanager
 async def _keep_in_use(lane: Lane, allowance: Allowance) -> AsyncIterator[None]:
-    """As a spare one, the lane would be closed, or take the place of a connection that the next task needs."""
+    """Count the lane (our connection) as busy while it runs no statement.
+
+    As an idle one, it would be closed, or would take the place of an idle connection that the next task needs.
+    """
     await allowance.enter(lane, asyncio.get_running_loop().time() + CALL_TIMEOUT_S)
     try:
         yield

@@ -1,7 +1,10 @@
-"""The rule by which a running task, or a scheduler, waits for MySQL instead of failing.
+"""Retry a database call while MySQL is unavailable, so that a running task or a scheduler waits instead of failing.
 
-A write waits if its error says that the server takes no writes now, and if it is safe to repeat. Any other error is the
-write's own, and is raised. So is every error of a sender that somebody waits for, such as a view.
+The code that runs the task opens `waiting_out_outages`. Inside that block, `retry_during_outage` repeats a call if its
+error says that the server takes no writes now. Only calls that are safe to repeat use it. Any other error is the call's
+own fault, and is raised.
+
+Outside such a block, every error is raised, because somebody is waiting for the caller, as in a web request.
 """
 
 from __future__ import annotations
@@ -16,27 +19,29 @@ T = TypeVar("T")
 
 
 class NoPrimary(Exception):
-    """A read has only found a read-only server. For a caller that waits, this is an outage."""
+    """A read has only reached a read-only server. For a caller that waits out outages, this counts as one."""
 
 
 class OutageWaiter(NamedTuple):
-    """How a sender waits."""
+    """The callbacks with which a caller waits between its tries."""
 
     sleep: Callable[[float], bool]
     """Sleeps for at most so many seconds, and returns whether to give up."""
     around_try: Callable[[bool], AbstractContextManager[object]] = nullcontext
-    """Gets whether a try has failed. It also surrounds the first, because a silent server gives no error for long."""
+    """Returns a context manager for each try, given whether an earlier one has failed. It also surrounds the first try,
+    because a server that does not answer gives no error for a long time.
+    """
 
 
 _RETRY_PAUSE_S: Final = 0.5
 _WAITER: Final[ContextVar[OutageWaiter | None]] = ContextVar("receiver_waiter", default=None)
 
-_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
+_log: Final = getLogger("receiver.celery")  # Celery's beat has the application's logging, not ours
 
 
 @contextmanager
 def waiting_out_outages(waiter: OutageWaiter) -> Iterator[None]:
-    """Let each `repeat` in this block wait for the end of an outage."""
+    """Let each `retry_during_outage` in this block wait for the end of an outage."""
     token = _WAITER.set(waiter)
     try:
         yield

@@ -1,4 +1,8 @@
-"""What becomes of a row of the outbox after a try. No I/O."""
+"""Turn Orbit's answer to a submission into the next state of the task's row in the outbox. No I/O.
+
+The relay's `Sender` calls this for each row that it has sent. The constants are the results for rows that it refuses
+without asking Orbit. An operator sees their reasons in `receiver outbox list`.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +45,12 @@ def classify_answer(
     """Return the next state of a row from Orbit's answer.
 
     The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
-    waits. `is_only_task` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
+    waits for another try. A proxy's status 413 (too large) is only this task's fault if it `is_only_task` of the
+    request.
 
-    If Orbit has the key with the same payload, that is the task, because a release may have changed its options since.
-    A `has_derived_key` key stands for its first task with any payload. `digest` is the value of its `DIGEST_LABEL`.
+    If Orbit already has the key with the same payload, the row counts as submitted, because a release of the
+    application may have changed the task's options since. With a derived key (see `keys`), the first task counts
+    whatever its payload. `digest` is the value of the task's label `DIGEST_LABEL`, which identifies its arguments.
     """
     if not isinstance(result, OrbitError):
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)

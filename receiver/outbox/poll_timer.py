@@ -1,12 +1,20 @@
-"""When a relay polls for new rows: after a COMMIT if the server announces those, and otherwise by the clock.
+"""Decide when the relay, the loop that submits the outbox's rows to Orbit, polls the table next.
 
-By the clock, each pause is a quarter of the time since a row was last found, or written in this process. Announcements
-are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
+There are two triggers:
 
-While another relay leads, this one only looks for what that has left, and for what its own process has written.
+- The *commit watch* (`receiver.outbox.commits`) notifies the relay of each COMMIT on the server, if MySQL supports
+  that.
+- Otherwise a timer ends the pause. Each pause is a quarter of the time since a row was last found, or was written in
+  this process, so polling slows down while the outbox is idle.
+
+Notifications are only a hint. If a timed poll finds a row first, the relay goes back to the timer until a notified poll
+finds one.
+
+While another relay is the leader, this one only polls for rows that the leader has left, and for those that its own
+process has written.
 
 While the worker of this process has a backlog, a new task would only wait in Orbit. So the pauses grow, by the rule of
-`Load`, and the commits of an embedded Orbit end none of them. A worker with a free slot has its own relay.
+`Load`, and the commits of an embedded Orbit do not cut them short. A worker with a free slot has its own relay.
 """
 
 from __future__ import annotations
@@ -25,17 +33,20 @@ if TYPE_CHECKING:
 
 MIN_PAUSE_S: Final = 0.003
 MAX_PAUSE_S: Final = 0.8
+"""The limits of a pause that the timer ends."""
 DEBOUNCE_S: Final = 0.03
-"""The next wait for a COMMIT begins so long after a poll, so that a busy server makes no relay spin."""
+"""After a poll, the watch waits this long before it waits for a COMMIT, so that a busy server cannot make it spin."""
 BACKLOG_PAUSE_S: Final = 0.25
+"""The longest extra pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The pause while another relay leads. That one marks a row within half of this time."""
+"""The pause while another relay is the leader. The leader marks a row as submitted within half of this time."""
 WATCHING_PAUSE_S: Final = 5.0
-"""The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
+"""The pause while the commit watch works. A row can also become due without a COMMIT, when its claim expires."""
 
 _BACKLOG_CHECK_S: Final = 0.02
 
 _listeners: Final[set[Callable[[], object]]] = set()
+"""One callback for each running relay of this process; see `note_write`."""
 
 
 def note_write() -> None:
@@ -46,31 +57,34 @@ def note_write() -> None:
 
 
 class PollTimer:
-    """The pauses of one relay."""
+    """Times the pauses between the polls of one relay. The relay calls `pause`, and the other methods inform it."""
 
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
         """Whether tasks wait for the worker of this process."""
         self.is_standby = False
-        """Whether another relay leads."""
+        """Whether another relay is the leader."""
         self._load = Load(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
+        """Wakes a pause, so that it computes its length again."""
         self._watch_released: asyncio.Future[None] | None = None
-        """The watch waits for this, from its announcement until it may wait for the next COMMIT."""
+        """After a notification, the watch waits for this future before it may wait for the next COMMIT."""
         self._has_new_commit = False
-        """Whether a COMMIT was announced since the last poll began."""
+        """Whether the watch has reported a COMMIT since the last poll began."""
         self._has_found_rows = False
+        """Whether the last poll found rows."""
         self._is_follow_up = False
-        """Whether the last poll has found rows, and whether it has come because the one before had."""
+        """Whether the last poll was only made because the poll before it had found rows."""
         self._is_watching = False
+        """Whether notifications can be expected."""
         self._woke_by_timer = False
-        """Whether the last pause has ended without an announcement."""
+        """Whether the last pause ended without a notification."""
         self._watch_missed_rows = False
-        """Whether the last rows were found without an announcement."""
+        """Whether the last rows were found by a timed poll, so that the watch cannot be trusted now."""
 
     def note_activity(self) -> None:
-        """Learn that this process has written a row. This makes the pauses short again, also the current one."""
+        """Record that a new row is likely, as after a write of this process. This shortens the current pause too."""
         self._written_at = time.monotonic()
         self._changed.set()
 
@@ -80,12 +94,12 @@ class PollTimer:
         return time.monotonic() - self._written_at < STANDBY_PAUSE_S
 
     def note_rows_found(self) -> None:
-        """Learn that a poll has found rows, and that they are being sent."""
+        """Record that a poll has found rows, which are now being sent."""
         self._found_at, self._watch_missed_rows = time.monotonic(), self._woke_by_timer
         self._has_found_rows = True
 
     async def notify_commit(self) -> None:
-        """Ask for a poll, because something was committed, and return when another may follow. Safe to cancel."""
+        """Request a poll because of a COMMIT, and return when the watch may wait for the next one. Safe to cancel."""
         self._is_watching = self._has_new_commit = True
         self._watch_released = asyncio.get_running_loop().create_future()
         self._changed.set()
@@ -93,17 +107,17 @@ class PollTimer:
 
     @property
     def holds_watch(self) -> bool:
-        """Whether `notify_commit` has not returned yet, so that no wait for a COMMIT is under way."""
+        """Whether `notify_commit` has not returned yet, so that the watch is not waiting for a COMMIT now."""
         return self._watch_released is not None
 
     def release_watch(self) -> None:
-        """Let `notify_commit` return now."""
+        """Let a pending `notify_commit` return now."""
         if self._watch_released is not None:
             self._watch_released.set_result(None)
             self._watch_released = None
 
     def note_watch_stopped(self) -> None:
-        """Expect no more announcements."""
+        """Expect no more notifications, and go back to the timer."""
         self._is_watching = False
         self._changed.set()
 
@@ -135,6 +149,7 @@ class PollTimer:
         self._woke_by_timer, self._has_new_commit = not self._has_new_commit, False
 
     async def _wait(self, started_at: float, length_s: Callable[[float], float]) -> None:
+        """Sleep until `length_s(started_at)` seconds after `started_at`. The length can change during the sleep."""
         with suppress(TimeoutError):
             while (remaining_s := started_at + length_s(started_at) - time.monotonic()) > 0:
                 self._changed.clear()
@@ -142,7 +157,7 @@ class PollTimer:
                     await self._changed.wait()
 
     async def _wait_during_backlog(self, started_at: float) -> None:
-        """The worker has another thread, so this asks it again and again."""
+        """Sleep while the worker has a backlog, up to a limit. The worker is in another thread, so this polls it."""
         while loaded := self.has_backlog():
             remaining_s = started_at + self._load.wait_s - time.monotonic()
             if remaining_s <= 0:
@@ -151,17 +166,17 @@ class PollTimer:
         self._load.note(time.monotonic(), loaded=loaded)
 
     def _debounce_s(self, started_at: float) -> float:
-        """The commits of the gap then cause one poll together."""
-        if (
-            self._watch_missed_rows
-        ):  # far shorter than the pause by the clock, so that an announcement can find the next row
+        """Return how long to hold the watch back. All commits during that time then cause a single poll."""
+        if self._watch_missed_rows:
+            # Far shorter than the timer's pause, so that a notified poll can find the next row.
             return min(DEBOUNCE_S, _idle_pause_s(started_at - max(self._found_at, self._written_at)) / 4)
-        # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
+        # A relay that has never had a row may have no use for the outbox, so it does not keep up with a busy server.
         debounce_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
         was_write_found = self._written_at < self._found_at
         return debounce_s if was_write_found else min(debounce_s, _idle_pause_s(started_at - self._written_at))
 
     def _pause_s(self, started_at: float) -> float:
+        """Return the length of the pause that began at `started_at`, as far as is known now."""
         if self._has_new_commit:
             return 0.0
         if self.is_standby and not self.has_just_written:
@@ -172,4 +187,5 @@ class PollTimer:
 
 
 def _idle_pause_s(idle_s: float) -> float:
+    """Return the timer's pause after the outbox has been idle for this long."""
     return max(MIN_PAUSE_S, min(MAX_PAUSE_S, idle_s / 4))

@@ -1,4 +1,8 @@
-"""What `task.result` returns, from the rows of `receiver.records.outbox.progress`. No I/O."""
+"""`TaskResult`, which an application gets from `task.result(key)`. No I/O.
+
+It is built from the rows of the query in `receiver.records.outbox.progress`: the task's row in the outbox, joined with
+its last stored result.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,10 @@ class TaskResult(Generic[R]):
 
 
 def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
-    """Read the rows of the query. `decode` gets the event with its result. Raises what `decode` raises."""
+    """Build the result from the rows of the query, or return None if the key is unknown.
+
+    `decode` turns the event of a success into the function's return value. Its exceptions are raised.
+    """
     if (progress := furthest_progress(rows)) is None:
         return None
     state: Any = progress.state.upper() if progress.is_set_aside else "PENDING"

@@ -1,8 +1,14 @@
-"""The relay: find committed rows of the outbox, submit them to Orbit, and record the answers.
+"""The relay: a loop that finds the committed rows of the outbox, submits them to Orbit, and records the answers.
 
-Usually one relay of a queue leads (`leadership`), and sends what its poll has read, without a COMMIT before that (`marks`).
-Whenever several relays may work on the same rows, or something is in the way, a claim comes first (`claims`).
-`ways` decides between them.
+Every receiver runs one. Before it sends rows, a relay can *claim* them: it commits a short lease, which keeps other
+relays away from them (`receiver.records.outbox.claims`).
+
+Usually, one relay of a queue is the leader (`leadership`). It sends what its poll has read without a claim, which saves
+a COMMIT (`unclaimed`). Whenever several relays may work on the same rows, or the outcomes cannot be recorded, the rows
+are claimed first. `dispatch` makes that decision.
+
+A *lane* is one of the receiver's MySQL connections. A *blocked* row waits for other tasks, and is not sent until a
+check releases it.
 """
 
 from __future__ import annotations
@@ -47,8 +53,9 @@ CALL_TIMEOUT_S: Final = 5.0
 MAX_ERROR_PAUSE_S: Final = 5.0
 """The relay's longest pause: after repeated failures, and while the table is missing or may not be read."""
 FINISH_TIMEOUT_S: Final = 1.0
+"""How long a shutdown waits for the batches that are being sent."""
 BLOCKED_CHECK_INTERVAL_S: Final = 1.0
-"""While rows are blocked, the checks run at most so often without being due, to notice a cancellation."""
+"""While rows are blocked, the checks also run this often without being due, to notice a cancellation."""
 
 _log: Final = get_logger(__name__)
 
@@ -56,10 +63,12 @@ _log: Final = get_logger(__name__)
 class Relay:
     """Submits the tasks of the client's queue. Any number of relays can share a table.
 
-    `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
-    `check_blocked` looks at the blocked rows that are due, and returns their number. Only an App's receiver has it.
-    `is_awaited` says of a handler whether the marks of its rows must not wait for their group.
-    Without a running `leadership`, each batch is claimed.
+    - `removed_until` asks Orbit up to which time its retention has removed tasks.
+    - Once `draining` is set, no more rows are taken.
+    - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
+    - `is_awaited` says whether the rows of a handler must be marked as submitted at once, and not with the next batch.
+
+    The caller also runs `leadership.run`. Without that, each batch is claimed.
     """
 
     def __init__(
@@ -88,15 +97,19 @@ class Relay:
         self._worker: OwnWorker | None = None
         self._unclaimed = UnclaimedRows(partial(self._record_outcomes, is_claimed=False))
         self._can_record = True
+        """Whether the last attempt to record outcomes has succeeded."""
         self._policy = DispatchPolicy()
         self._receiver_queues: Sequence[str] = []
+        """A cached list of the queue of each receiver name in this database."""
         self._receiver_queues_expire_at = 0.0
         self._send_tasks: set[asyncio.Task[None]] = set()
         self._batch_size = SUBMIT_MAX
         self._was_batch_full = False
         """Whether the last batch was as large as it could be."""
         self._failed_batches = 0
+        """How many batches in a row Orbit has not accepted."""
         self._resend_at: dict[str, float] = {}
+        """By `queue_id`, when `_send_in_place` sends all due rows again."""
         self._logged_reason: str | None = None
         self.submitted = 0
 
@@ -106,11 +119,10 @@ class Relay:
         self.poll_timer.has_backlog = lambda: worker.has_backlog
 
     async def run(self) -> Never:
-        """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
+        """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
+        # Repeat the warning about tasks whose payloads differed in a replay, until an operator dismisses them.
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
-            changed_payloads.warn(
-                await self._outbox.changed_keys()
-            )  # a replay has found them, and nobody has dismissed them
+            changed_payloads.warn(await self._outbox.changed_keys())
         with self.poll_timer.listening():
             try:
                 while True:
@@ -123,7 +135,7 @@ class Relay:
                 await self._unclaimed.close()
 
     async def finish(self) -> None:
-        """Give the batches that are under way a moment, so that the next instance need not wait. Safe to cancel."""
+        """Let the current batches finish, so that the next instance need not wait for their claims. Safe to cancel."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_TIMEOUT_S):
                 if self._send_tasks:
@@ -135,7 +147,8 @@ class Relay:
         return not self._failed_batches and (self._worker is None or self._worker.free > 0)
 
     async def _step(self) -> None:
-        # While Orbit fails, one batch at a time finds out when that is over.
+        """Wait until another batch may start, poll once, and pause unless more rows are likely to be due."""
+        # While Orbit fails, only one batch at a time is sent, to find out when it has recovered.
         if len(self._send_tasks) >= (1 if self._failed_batches else MAX_CONCURRENT_BATCHES):
             await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in [task for task in self._send_tasks if task.done()]:
@@ -146,7 +159,7 @@ class Relay:
             row_count = 0 if self._draining.is_set() else await self._poll()
             self._was_batch_full = row_count >= self._batch_size
             if not row_count:
-                self._failed_batches = 0  # another instance or a person has dealt with the rows
+                self._failed_batches = 0  # another instance or an operator has dealt with the rows
             if not self._was_batch_full:
                 await self.poll_timer.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
@@ -161,7 +174,7 @@ class Relay:
             await asyncio.sleep(min(MAX_ERROR_PAUSE_S, reconnect_delay(self._failed_batches, random.random())))  # noqa: S311
 
     async def _poll(self) -> int:
-        """Begin to send the rows that are due, if they are this relay's. Return their number."""
+        """Start sending the rows that are due, if they are this relay's to send. Return their number."""
         session_id = self.leadership.session_id
         polled = await self._read_due(is_leader=session_id is not None)
         if polled is None:
@@ -174,7 +187,7 @@ class Relay:
         if session_id is not None and polled.leader != session_id:
             self.leadership.note_lost(session_id)
         role = determine_role(polled.leader, session_id)
-        # The lead may have come to this relay during the poll.
+        # This relay may have become the leader during the poll.
         self.poll_timer.is_standby = role is Role.STANDBY and polled.leader != self.leadership.session_id
         action = self._policy.choose(polled, role, self._get_status(polled), time.monotonic())
         if action is Action.SKIP:
@@ -187,7 +200,10 @@ class Relay:
         return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(polled)
 
     async def _read_due(self, *, is_leader: bool) -> PollResult | None:
-        """Return None without an outbox. The leader's poll renews the list of receivers before a task needs it."""
+        """Query the due rows. Return None if the table is missing or may not be read.
+
+        The leader's query also refreshes the list of receivers before it expires, so that no task has to wait for that.
+        """
         poll = partial(
             claims.poll,
             queue_id=self._queue_id,
@@ -215,7 +231,10 @@ class Relay:
         )
 
     async def _queues_with_one_sender(self) -> set[str]:
-        """A new receiver leaves this relay's rows alone for longer than the list of receivers is kept."""
+        """Return the values of `queue_id` whose rows need no claim, from a cached list of the receivers.
+
+        The cache is safe, because a new receiver leaves the leader's rows alone for longer than the list is kept.
+        """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()
             self._receiver_queues_expire_at = now + GROUP_S
@@ -232,8 +251,9 @@ class Relay:
         self._send_tasks.add(asyncio.create_task(sending, name="receiver-relay"))
 
     async def _claim(self, polled: PollResult) -> int:
-        """Begin to send a batch, unless others have taken the rows. Return the number of its rows."""
+        """Claim a batch and start sending it, unless other relays have taken the rows. Return the number of rows."""
         for queue_id in polled.queues:
+            # A row that names no queue is only this relay's if no other queue has a receiver in this database.
             is_ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             record_queue = queue_id == NO_QUEUE and not is_ambiguous
             claim = partial(
@@ -256,7 +276,7 @@ class Relay:
         return 0
 
     def _start_blocked_checks(self) -> None:
-        """The checks run beside the relay, so that a large join holds up no other task."""
+        """Start checking the blocked rows in a task of its own, so that a large join does not hold up other tasks."""
         if self._check_task is not None and self._check_task.done():
             self._check_task.result()
             self._check_task = None
@@ -267,7 +287,7 @@ class Relay:
             self._check_task = asyncio.create_task(self._run_blocked_checks(self._check_blocked), name="receiver-joins")
 
     async def _run_blocked_checks(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
-        await self._unclaimed.flush()  # a check finds a member's result through the task that its row names
+        await self._unclaimed.flush()  # a check finds an awaited task's result by the task id in its row
         try:
             while not self._draining.is_set() and await check_blocked():
                 self.poll_timer.note_activity()
@@ -301,7 +321,7 @@ class Relay:
         await self._record_outcomes(queue_id, await self._submit(rows, is_ambiguous=is_ambiguous), is_claimed=True)
 
     async def _send_unclaimed(self, queue_id: str, rows: list[DueTask]) -> None:
-        """The mark of a row that was not submitted cannot wait, because the row may have to be sent again."""
+        """Send rows without a claim. A failure is recorded at once, because its row may have to be sent again."""
         outcomes = await self._submit(rows, is_ambiguous=False)
         self._unclaimed.add(queue_id, outcomes)
         is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
@@ -317,7 +337,10 @@ class Relay:
     async def _record_outcomes(
         self, queue_id: str, outcomes: Mapping[DueTask, SendResult], *, is_claimed: bool
     ) -> list[DueTask] | None:
-        """After a failure, rows are claimed until this works again, because only a claim can get round a lock."""
+        """Store the rows' next states. Return the rows that were skipped because of a lock, or None after a failure.
+
+        After a failure, rows are claimed until this works again, because only a claim can work around a lock.
+        """
         record_queue = queue_id == NO_QUEUE and not is_claimed
         record = partial(
             claims.record_outcomes,
@@ -361,6 +384,7 @@ class Relay:
         )
 
     def _log_wait_reason(self, reason: str | None) -> None:
+        """Warn that tasks cannot be sent, unless the last warning had the same reason. None means that they can."""
         if reason not in {None, self._logged_reason}:
             _log.warning("tasks wait in the outbox", reason=reason)
         self._logged_reason = reason

@@ -1,4 +1,9 @@
-"""Turn the arguments of a task into its row in the outbox, with the checks that Orbit would make, and back."""
+"""Build a task's row for the outbox from its arguments, and decode the request in a stored row again.
+
+The column `request` holds the JSON that the relay later submits to Orbit, without the queue's id. Every sender builds
+its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the application's own
+call, and not later in the relay.
+"""
 
 from __future__ import annotations
 
@@ -39,12 +44,14 @@ QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 
 _LIMITS: Final = Limits()
 _PLACEHOLDER_QUEUE: Final = "0" * 32
+"""Validation needs a queue id, but a row may name none. This one is cut from the JSON before it is stored."""
 _DEFAULT_OPTIONS: Final = MappingProxyType(
     {name: default for name, default in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
 )
 _OPTION_BY_TIME_LIMIT: Final = MappingProxyType(
     {"task_timeout_ms": "timeout_s", "retry.attempt_timeout_ms": "attempt_timeout_s"}
 )
+"""For each time limit of a request, the option that sets it, which an error message should name."""
 _decode_task: Final = msgspec.json.Decoder(SubmitTask).decode
 
 
@@ -70,6 +77,8 @@ class Options(TypedDict, total=False):
 
 
 class _ComparedFields(msgspec.Struct):
+    """The fields of a request that `with_payload_comparison` needs."""
+
     payload: msgspec.Raw
     handler_version: str = ""
     labels: dict[str, str] | None = None
@@ -81,7 +90,7 @@ _decode_compared: Final = msgspec.json.Decoder(_ComparedFields).decode
 def build_row(
     handler: str, payload: object, key: str, options: Options, *, configured_queue: str | None = None
 ) -> dict[str, Any]:
-    """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
+    """Return the parameters of a task's INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
     task_options: dict[str, Any] = {**_DEFAULT_OPTIONS, **options}
     queue_id = task_options.pop("queue_id", None)
     after_option, any_end = task_options.pop("after", None), task_options.pop("after_any_end", False)
@@ -119,26 +128,32 @@ def build_row(
         "trace": None if trace is None else trace.text,
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
+        # Releases up to 0.4.0 had another default timeout. A row of theirs still counts as the same task.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
     return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
 
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
-    """Return the values of `build_row` for an app's task with this key; `records.outbox.inserts` compares them."""
+    """Extend a row of `build_row`, so that its INSERT compares only the payload with a row that has the same key.
+
+    An App's tasks use this, because a new release may change their options. `receiver.records.outbox.inserts` has the
+    rules for each kind of key, and chooses its SQL by the parameters that are added here.
+    """
     if isinstance(key, DerivedKey):
         if (replayed_task_id := REPLAYED_TASK.get()) is not None:
+            # The relay must not send it before the replay has compared it with Orbit; see `records.outbox.replayed`.
             row = row | {
                 "state": row.get("state", RowState.REFUSED.value),
                 "reason": unchecked_reason(replayed_task_id),
             }
-        return row | _comparison_parameters(b"", b"")  # every payload begins with nothing
+        return row | _comparison_parameters(b"", b"")  # the empty prefix matches every stored payload
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
     as_written = bytes(task.payload)
-    # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
+    # Object keys are sorted, so that equal payloads have equal texts. Rows of 0.4.0 have them in their original order.
     canonical = strict.canonical(strict.parse(as_written, max_bytes=len(as_written)))
     request = request.replace(BEFORE_PAYLOAD + as_written, BEFORE_PAYLOAD + canonical, 1)
     stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
@@ -146,6 +161,7 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
 
 
 def _comparison_parameters(canonical: bytes, as_written: bytes) -> dict[str, Any]:
+    """Return the length and the digests by which the INSERT recognises this payload in a stored request."""
     values = len(canonical), hashlib.sha256(canonical).hexdigest(), hashlib.sha256(as_written).hexdigest()
     return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))
 
@@ -167,7 +183,7 @@ def check_option_names(options: Mapping[str, object], known: Mapping[str, object
 
 
 def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
-    """Read the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
+    """Decode the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
     stored = without_keys(request.encode() if isinstance(request, str) else request)
     text = _json_prefix(queue_id or _PLACEHOLDER_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `build_row`; msgspec alone has no limit for nesting
@@ -180,6 +196,7 @@ def _encode_task(task: SubmitTask) -> bytes:
 
 
 def _json_prefix(queue_id: str) -> str:
+    """Return the beginning of a request's JSON, up to and including the queue's id."""
     return f'{{"queue_id":"{queue_id}",'
 
 

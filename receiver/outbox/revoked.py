@@ -1,4 +1,8 @@
-"""Look up the revocations of tasks, with the receiver's connections. See `receiver.records.revocations`."""
+"""Let a worker find out whether a task has been revoked (cancelled), before it starts the task.
+
+Revocations are rows in the application's database; see `receiver.records.revocations`. The worker has no connections of
+its own, so it reads them through the receiver's (its *lanes*), which belong to another event loop.
+"""
 
 from __future__ import annotations
 
@@ -29,10 +33,13 @@ _log: Final = get_logger(__name__)
 
 
 class RevocationLookup(NamedTuple):
-    """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`.
+    """The question whether one task is revoked.
 
-    `sent_by` is a time by which the task was sent, even if its row is gone or was written again. With the `result_id`
-    of our result backend, the lookup also learns whether a reader waits for the task's value.
+    - `key` is the task's key in the outbox, and `targets` are all identifiers by which it can be revoked.
+    - `reach_s` is passed to `Revocation.covers`, which decides whether a revocation applies to a task sent at some
+      time.
+    - `sent_by` is a time by which the task was sent, even if its row is gone or was written again.
+    - With the `result_id` of our Celery result backend, the query also finds out whether somebody waits for the result.
     """
 
     key: str
@@ -43,22 +50,22 @@ class RevocationLookup(NamedTuple):
 
 
 class RevocationReader:
-    """Create it in the event loop of the lanes. `find` is for the worker's loop, which can be another one."""
+    """Answers lookups in batches. Create it in the lanes' event loop. `find` may be called from the worker's loop."""
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
         self._has_revocations = True
-        """Whether the table had any row at the last look."""
+        """Whether the table had any row at the last query."""
         self._retrying: set[RevocationLookup] = set()
         """The lookups that have failed and are tried again."""
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
-        """The last result ids for which lookups have found a waiting reader. Any thread can use `in`."""
+        """The latest result ids that somebody was found to wait for. Any thread can test them with `in`."""
 
     @property
     def problem(self) -> str | None:
-        """Why tasks wait now, for the worker's readiness."""
+        """Why new tasks cannot start now, or None. The worker's readiness check reports this."""
         return "revocations cannot be read" if self._retrying else None
 
     async def start(self) -> None:
@@ -102,6 +109,7 @@ class RevocationReader:
     async def _choose_revocation(
         self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]
     ) -> Revocation | None:
+        """Of the revocations that apply to a task, return the newest that terminates it, or else the newest of all."""
         matching = [revocation for target, revocation in stored if target in lookup.targets]
         if not matching:
             return None

@@ -1,4 +1,8 @@
-"""Submit rows of the outbox to Orbit: through the worker of this process if it can start them, and else by HTTP."""
+"""Submit rows of the outbox to Orbit, for the relay.
+
+If the worker of this process has free slots, the tasks go through its connection, so that it can start them at once.
+All others are submitted in one HTTP request.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +35,11 @@ if TYPE_CHECKING:
     _Tasks = dict[DueTask, tuple[str, SubmitTask, TraceContext | None]]
 
 OFFER_TIMEOUT_S: Final = 1.0
-"""After so long, a task is also submitted by HTTP, because a task can block the worker's event loop."""
+"""After this long, an offered task is also submitted by HTTP, because a task can block the worker's event loop."""
 
 
 class OwnWorker(Protocol):
-    """The worker of the relay's process, which has another thread."""
+    """What the relay needs from the worker of its own process, which runs in another thread."""
 
     @property
     def free(self) -> int:
@@ -49,11 +53,11 @@ class OwnWorker(Protocol):
         """Whether a worker of the same application with other queue names could start this task at once."""
 
     def offer(self, key: str, task: SubmitTask, trace: TraceContext | None) -> Future[str | None] | None:
-        """Submit a task and ask to start it. Without the task's id, it is not known to be submitted."""
+        """Submit a task and ask to start it here. It is only known to be submitted if the future has the task's id."""
 
 
 class Sender:
-    """`removed_until` asks up to when Orbit's retention has removed tasks."""
+    """Submits batches of rows. `removed_until` asks Orbit up to which time its retention has removed tasks."""
 
     def __init__(self, client: OrbitClient, removed_until: Callable[[], Awaitable[str | None]]) -> None:
         self._client = client
@@ -61,7 +65,7 @@ class Sender:
         self._queue_id = client.credentials.queue_id
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
-        """Whether there are rows, and the worker `leaves_to_others` all of them."""
+        """Whether there are rows, and all of them are for workers with other queue names than `worker` has."""
         if worker is None or not rows:
             return False
         try:
@@ -72,7 +76,11 @@ class Sender:
     async def send(
         self, rows: list[DueTask], worker: OwnWorker | None, *, is_ambiguous: bool
     ) -> dict[DueTask, SendResult]:
-        """Return the outcome of each row. Safe to cancel: Orbit recognises the keys when they are sent again."""
+        """Submit the rows, and return the outcome of each. Safe to cancel: Orbit recognises keys that are sent again.
+
+        `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database. Such
+        rows are refused without being sent, and so are damaged rows and those older than Orbit's retention.
+        """
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:
@@ -103,7 +111,7 @@ class Sender:
         return outcomes
 
     async def _submit_through_worker(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
-        """Return the outcomes of the tasks that were accepted."""
+        """Offer the tasks to the worker. Return the outcomes of those that Orbit has accepted in time."""
         with tracing.submission(self._queue_id):
             offers = {
                 row: asyncio.wrap_future(offer)

@@ -1,4 +1,9 @@
-"""The INSERT of a task, and the query for its result, for any connection or session of SQLAlchemy."""
+"""`outbox.task()`: a task's INSERT as a SQLAlchemy statement, which the application executes in its transaction.
+
+The rest of this module guards against the mistakes that would lose a task or submit it wrongly: a statement that is
+never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
+event listeners to all SQLAlchemy engines, and wraps `Session.get_bind`.
+"""
 
 from __future__ import annotations
 
@@ -42,20 +47,25 @@ NOT_EXECUTED_MESSAGE: Final = (
 
 _NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST_GUARD: Final[ContextVar[Callable[[], _ExecutionGuard | None]]] = ContextVar("newest task", default=lambda: None)
+"""A weak reference to the guard of the statement that was last built in this context."""
 
 _log: Final = get_logger(__name__)
 
 
 class _ProgressQuery(TextClause):
+    """The query for a task's state. It has its own class, so that the wrapper of `get_bind` recognises it."""
+
     inherit_cache = True
 
 
 class _CompanionStatement(TextClause):
+    """A statement that belongs to a task's INSERT. It has its own class, so that the same checks recognise it."""
+
     inherit_cache = True
 
 
 PROGRESS: Final = _ProgressQuery(to_named_style(progress_query()))
-"""Its parameters are `progress.parameters`."""
+"""The query of `task.result`. `progress_parameters` returns its parameters."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -72,7 +82,7 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
 
 
 def build_insert(row: dict[str, Any]) -> TaskInsert:
-    """Return the INSERT for the values of `build_row`, or for those of `by_payload`.
+    """Return the INSERT for a row of `build_row` or `with_payload_comparison`.
 
     Call this directly from the function that the application has called, because the warning about an unexecuted
     statement names that function's caller.
@@ -92,7 +102,7 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
 
 
 def build_companion_statement(write: CompanionWrite) -> TextClause:
-    """Return a statement that goes before a task's INSERT. A session chooses its engine as it does for the task."""
+    """Return a statement that runs before a task's INSERT. A session chooses its engine as it does for the task."""
     sql, values = write
     return _CompanionStatement(to_named_style(sql)).bindparams(
         **{name: value for name, value in values.items() if f"%({name})s" in sql}
@@ -100,14 +110,14 @@ def build_companion_statement(write: CompanionWrite) -> TextClause:
 
 
 class _ExecutionGuard:
-    """Notices whether its statement was executed, because a task that is made and dropped would be lost in silence."""
+    """Notices whether its statement was executed, because a task that is built and dropped would be lost silently."""
 
     def __init__(self, request_hex: str, file: str, line: int) -> None:
         self._request_hex, self._file, self._line = request_hex, file, line
         self._is_unexecuted, self._is_excused = True, False
 
     def provide_request_hex(self) -> str:
-        """SQLAlchemy calls this for the value when it executes the statement."""
+        """Return the value of the column `request`. SQLAlchemy calls this when it executes the statement."""
         self._is_unexecuted = False
         note_write()
         return self._request_hex
@@ -120,6 +130,7 @@ class _ExecutionGuard:
         self._is_excused = True
 
     def fail_call_if_unexecuted(self, call: CallScope) -> None:
+        """At the end of a call of the application's result handler, fail its transaction if it has dropped the task."""
         if self._is_unexecuted:
             self._is_unexecuted = False
             call.dbapi.fail(NotAllowed(NOT_EXECUTED_MESSAGE))
@@ -139,7 +150,7 @@ def excuse_newest_statement() -> None:
 @event.listens_for(Engine, "handle_error")
 def _add_advice(context: ExceptionContext) -> None:
     """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
-    excuse_newest_statement()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
+    excuse_newest_statement()  # a session flushes first, so a duplicate row can keep the INSERT from running
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
 

@@ -1,7 +1,11 @@
-"""Which outbox gets a task whose connection has changed to another database, as with `USE tenant`.
+"""Helpers for applications with one database for each tenant, whose connections switch with `USE tenant`.
 
-A table without a database is that of the connection's current one, whose outbox may have no worker. Whether it has one
-cannot be known here, so the application says it.
+An unqualified `receiver_outbox` is the table in the connection's current database, whose outbox may have no worker.
+Whether it has one cannot be known here, so the application says it with RECEIVER_SHARED_OUTBOX:
+
+- With 1, all tasks go into the outbox of the configured database, and senders use `qualify_tables`.
+- With 0, each database has its own outbox and worker.
+- Without the setting, a task goes into the current database, and senders call `warn_once` if that is another one.
 """
 
 from __future__ import annotations
@@ -19,7 +23,8 @@ SHARED_OUTBOX_VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
 _BEFORE_TABLE_NAME: Final = re.compile(r"\b(INTO|FROM|JOIN|UPDATE) (?=receiver_)")
 _WARNING: Final = (
     "A task was written into the outbox of the database %r, but the configured database is %r, whose workers will never"
-    f" run it. Set {SHARED_OUTBOX_VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a worker of its own."
+    f" run it. Set {SHARED_OUTBOX_VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a"
+    " worker of its own."
 )
 
 _standard_log: Final = getLogger("receiver.outbox")  # a web process has the application's logging, not ours
@@ -50,9 +55,10 @@ def qualify_tables(sql: str, database: str) -> str:
 
 
 def is_wrong_database_error(error: BaseException) -> bool:
-    """Whether MySQL has refused a task's INSERT because it checks the connection's database.
+    """Whether MySQL has refused a task's INSERT because the connection is not in the configured database.
 
-    Such an INSERT has NULL for its handler in any other database. So the usual case needs no second statement.
+    A sender can write its INSERT so that the column `handler` is NULL in any other database, which causes error 1048.
+    So the usual case needs no second statement to ask for the current database.
     """
     match error.args:
         case (1048, str(message)):
@@ -62,5 +68,5 @@ def is_wrong_database_error(error: BaseException) -> bool:
 
 @lru_cache(1024)
 def warn_once(current: str, configured: str) -> None:
-    """Say that a task has gone to the outbox of `current`."""
+    """Warn that a task has gone into the outbox of `current`. The cache makes that once for each pair of databases."""
     _standard_log.warning(_WARNING, current, configured)

@@ -1,6 +1,10 @@
-"""The rows that a leading relay has sent without a claim. They stay `waiting` until they are marked, in groups.
+"""Track the outbox rows that the leading relay has sent to Orbit without claiming them first.
 
-Only this relay's memory keeps it from sending them again meanwhile. If that is lost, Orbit recognises their keys.
+A relay normally *claims* rows, which is a committed UPDATE that keeps other relays away from them. The leader saves
+that commit. Its rows then stay in the state `waiting` until their outcomes are recorded, which happens in batches.
+
+Until then, only this object keeps the relay from sending them again. If the process dies, they are sent again, and
+Orbit recognises their idempotency keys.
 """
 
 from __future__ import annotations
@@ -19,28 +23,29 @@ if TYPE_CHECKING:
     from receiver.records.outbox.claims import DueTask, SendResult
 
     RecordOutcomes: TypeAlias = Callable[[str, Mapping[DueTask, SendResult]], Awaitable[Collection[DueTask] | None]]
-    """Records outcomes of rows with one `queue_id`. Returns those that were locked, or None if it fails."""
+    """Records the outcomes of rows with one `queue_id`. Returns the rows that were locked, or None if it fails."""
 
 MAX_UNCLAIMED_ROWS: Final = 128
-"""Each poll names these rows and reads past them. Beyond this number, claims are cheaper."""
+"""Each poll must list these rows and read past them. Beyond this number, claims are cheaper."""
 
 
 class UnclaimedRows:
-    """Use it in one event loop, and `close` it."""
+    """The sent rows whose outcomes are not recorded yet. Use it in one event loop, and `close` it at the end."""
 
     def __init__(self, record_outcomes: RecordOutcomes) -> None:
         self._record_outcomes = record_outcomes
         self._sent_at: dict[tuple[str, DueTask], float] = {}
+        """When each row was sent, by its `queue_id` and the row."""
         self._pending: dict[str, dict[DueTask, SendResult]] = {}
-        """The outcomes that wait for the next group, by the column `queue_id`."""
+        """The outcomes that wait for the next batch, by the column `queue_id`."""
         self._throttle = Throttle(self._start_write)
         self._write_tasks: set[asyncio.Task[None]] = set()
         self._write_lock = asyncio.Lock()
-        """One write at a time, so that those which wait for a lock do not take all connections."""
+        """Allows one write at a time, so that writes that wait for a row lock do not take all connections."""
 
     @property
     def keys(self) -> list[str]:
-        """The keys of the rows that were sent, and are not marked."""
+        """The keys of the tracked rows, which a poll must skip."""
         return [row.key for _, row in self._sent_at]
 
     @property
@@ -53,7 +58,7 @@ class UnclaimedRows:
         self._sent_at |= {(queue_id, row): time.monotonic() for row in rows}
 
     def add(self, queue_id: str, outcomes: Mapping[DueTask, SendResult]) -> None:
-        """Have the outcomes of expected rows recorded, at once or with the next group."""
+        """Schedule the outcomes of tracked rows to be recorded, at once or with the next batch."""
         self._pending.setdefault(queue_id, {}).update(outcomes)
         self._throttle.request(queue_id)
 
@@ -78,7 +83,7 @@ class UnclaimedRows:
             task.add_done_callback(self._write_tasks.discard)
 
     async def _write(self, queue_id: str) -> None:
-        """A row that the application has locked is tried with the next groups, for as long as a claim would last."""
+        """Record one batch. A row that the application has locked is retried for as long as a claim would last."""
         to_retry: dict[DueTask, SendResult] = {}
         async with self._write_lock:
             if not (outcomes := self._pending.pop(queue_id, None)):

@@ -1,26 +1,27 @@
-"""The receiver's tables: their definitions, statements and rows.
+"""The receiver's tables in the application's database: their definitions, SQL statements and row types.
 
-schema                all tables as SQLAlchemy Core
-migrate               brings the tables to this version, with the files in `migrations/`
-dialect               how the tables differ on OceanBase
-privileges            whether the account can use a table
-access                helpers for SQL: read rows, page through them, and try again
-event_sql, view_sql   the SQL of the inbox and of the views, apart from the store's transaction
-body                  the text of a stored event, whole or pruned
-queries               read-only queries for commands and the page
-state                 the receiver's notes in `receiver_state`
-quarantine            the events that were refused
-fence                 the row that shows a restore
-control               the commands and replies of Celery's remote control
-receipts              the calls of `once` that have committed
-messages              the messages that `first_time` has seen
-old_messages          how they are counted and deleted
-histories             which receipts belong to which tasks, for retention and the dashboard
-beat/                 who runs Celery's scheduler, and its entries
-revocations/          the tasks that an application has cancelled
-testing               the SQL for the tests of applications
-outbox/               the tasks that an application has committed
-bodies/               the messages that are too large for the outbox
-joins/                what a blocked task waits for
-results/              Celery's result backend
+schema          all tables as SQLAlchemy Core
+migrate         brings the tables to this version, with the files in `migrations/`
+dialect         how the tables differ on OceanBase
+privileges      whether the account can use a table
+access          helpers that build statements, read and page through rows, and retry
+event_sql       the SQL of the inbox, which has a row for each stored result event
+view_sql        the SQL of the task views, which have the latest state of each task
+body            the text of a stored event, whole or pruned
+queries         read-only queries for commands and the status page
+state           the receiver's key-value store, `receiver_state`
+quarantine      the dead-letter table of refused events
+fence           the timestamp that reveals a restore from a backup
+control         the commands and replies of Celery's remote control
+receipts        the calls of `once` that have committed
+histories       which receipts belong to which tasks, for retention and the dashboard
+messages        the messages that `first_time` has seen
+old_messages    how those are counted and deleted
+testing         the SQL for the tests of applications
+beat/           which worker runs Celery's scheduler, and its entries
+revocations/    the tasks that an application has cancelled
+outbox/         the tasks that an application has committed
+bodies/         the messages that are too large for the outbox
+joins/          what a blocked task waits for
+results/        Celery's result backend
 """

@@ -1,4 +1,8 @@
-"""Helpers for the receiver's tables: write a statement, read rows, page through them, and try again."""
+"""Shared helpers for the receiver's SQL: build statements, read rows, page through them, and retry after an error.
+
+A *lane* is one MySQL connection of `orbit.mysql`, and `budget_s` is the time limit of a call on it. Most tables are
+shared by several receivers, and a *scope* selects the rows of one: its `consumer_name` and its `queue_id`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
+LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - MySQL's earliest DATETIME; all of ours are in UTC
 
 NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
 _PYFORMAT_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
@@ -33,13 +37,13 @@ def sql(text: str) -> Statement:
 
 
 def pyformat_sql(text: str) -> Statement:
-    """Return a statement whose parameters are written as `%(name)s`, because a sender's driver executes it too."""
+    """Return a statement from SQL with `%(name)s` parameters, which an application's own driver can execute too."""
     return Statement(_PYFORMAT_PARAMETER.sub("%s", text), tuple(_PYFORMAT_PARAMETER.findall(text)))
 
 
 @dataclass(frozen=True, slots=True)
 class RowReader:
-    """Reads the rows of one consumer and queue. Raises NotCommitted after at most `tries` tries. Safe to cancel."""
+    """Runs SELECTs, and fills in the parameters in `scope`. Raises NotCommitted after `tries` tries. Safe to cancel."""
 
     lane: Lane | LanePool
     scope: Mapping[str, str]
@@ -47,7 +51,7 @@ class RowReader:
     tries: int = 1
 
     async def fetch(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        """Run one SELECT. An empty list of ids finds nothing."""
+        """Run one SELECT. If a parameter is an empty list, return no rows, because `IN ()` is not valid SQL."""
         if [] in parameters.values():
             return []
         values = {name: value for name, value in self.scope.items() if name in statement.names} | parameters
@@ -85,9 +89,10 @@ async def keyset_pages(
 
 
 async def execute_each(tx: Transaction, statement: Statement, rows: Sequence[Sequence[Any]]) -> int:
-    """Run a statement for each row, whose first columns are its parameters. Return their number. Safe to cancel.
+    """Run a statement once for each row, whose first columns are its parameters. Return the number of rows.
 
-    Pruning so deletes by whole primary keys, because for a list or a range, MySQL may also lock the rows beside it.
+    Pruning uses this to delete by whole primary keys, because for a list or a range, MySQL may also lock the
+    neighbouring rows. Safe to cancel.
     """
     if rows:
         await tx.together(*((statement, dict(zip(statement.names, row, strict=False))) for row in rows))

@@ -1,8 +1,12 @@
-"""The text of a stored event: whole, or without its result after `receiver prune`. No I/O.
+"""Remove the result from the JSON text of a stored event, and check a stored text against its digest. No I/O.
 
-The text of a pruned event has two more members instead of `result`. `result_sha256` is the digest of the result, so the
-event can still be compared with the view of its task. `kept_sha256` is the digest of the rest, so a later change of the
-text is found. The column `event_sha256` stays as it was, so a late duplicate is still recognised.
+`receiver prune` removes the results of old events from the inbox to save space. A pruned event has two fields instead
+of `result`:
+
+- `result_sha256` is the digest of the result, so the event can still be compared with its task's row in the views.
+- `kept_sha256` is the digest of the rest, so a later change of the text is found.
+
+The column `event_sha256` stays as it was, so a late duplicate of the event is still recognised.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ def without_result(text: str) -> str | None:
 
 
 def classify_body(text: str, sha256: str) -> BodyState:
-    """Compare a stored text with the digest of the event that arrived."""
+    """Compare a stored text with `sha256`, the digest that the event had when it arrived."""
     if _digest(text.encode()) == sha256:
         return BodyState.WHOLE
     try:

@@ -1,11 +1,16 @@
-"""`receiver_control`: Celery's commands and replies. A command's mailbox is its exchange, and a reply's is its ticket.
+"""The SQL of `receiver_control`, the table that carries the commands and replies of Celery's remote control.
+
+Each message is addressed to a *mailbox*. That of a command is its exchange, and that of a reply is the ticket of its
+command. A row's primary key is its `slot`, which successive messages reuse:
 
     no row ──ADD──▶ readable ──after LIFETIME_S──▶ expired ──OVERWRITE──▶ readable
 
 A writer overwrites a row that has expired, and only adds one if there is none. So the table has as many rows as there
-were messages in its busiest minute, and needs no DELETE. Writers skip locked rows, so a frozen one holds up no other.
+were messages in its busiest minute, and a writer needs no DELETE. Writers skip locked rows, so a frozen one holds up no
+other.
 
-A reader locks nothing. It remembers ids instead of a position: a row that commits late is as new as any other.
+A reader locks nothing. It remembers the ids that it has seen instead of a position, so that it does not miss a row that
+commits late.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -25,7 +30,7 @@ LIFETIME_S: Final = 60
 """How long a message can be read. Only the database's clock decides that."""
 PAGE_SIZE: Final = 16
 MAX_MESSAGE_BYTES: Final = 2**24 - 1
-"""What the column holds."""
+"""The capacity of the column `message`."""
 
 LOCK_EXPIRED: Final = sql(
     "SELECT slot FROM receiver_control FORCE INDEX (by_expiry) WHERE expires_at < UTC_TIMESTAMP(6)"
@@ -48,6 +53,7 @@ LOCK_TO_DELETE: Final = sql(
     "SELECT slot, LENGTH(message) FROM receiver_control FORCE INDEX (by_expiry)"
     " WHERE expires_at < UTC_TIMESTAMP(6) ORDER BY expires_at LIMIT $most FOR UPDATE SKIP LOCKED"
 )
+"""Lock expired rows for pruning, which then removes them with DELETE."""
 DELETE: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
 
 
@@ -59,6 +65,6 @@ def new_row_parameters(queue_id: str, mailbox: str, text: str) -> dict[str, Para
 def read_parameters(
     queue_id: str, mailbox: str, seen: Collection[str], age_s: float = LIFETIME_S
 ) -> dict[str, Parameter]:
-    """Return the parameters of READ, for the messages that are younger than `age_s`."""
+    """Return the parameters of READ, for the messages that are younger than `age_s` and whose ids are not `seen`."""
     age_us = int(min(age_s, LIFETIME_S) * 1_000_000)
     return {"queue_id": queue_id, "mailbox": mailbox, "age_us": age_us, "seen": list(seen) or [""]}

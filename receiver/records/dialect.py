@@ -1,11 +1,12 @@
-"""How the receiver's CREATE TABLE statements differ on OceanBase. No I/O.
+"""Adapt the receiver's CREATE TABLE statements to OceanBase, a distributed MySQL-compatible database. No I/O.
 
 The tables that grow with each result are partitioned by receiver, so a cluster can spread the receivers and queues of
-one database. Every frequent query names one receiver, and so reads one partition and its local indexes, in their order.
-If the ids chose the partition, each page of a prune, a verify or a loss check would sort all rows that follow it.
+one database over its servers. Every frequent query names one receiver, and so reads one partition and its local
+indexes, in their order. If the tables were partitioned by id, each page of `prune`, `verify` or the check for lost
+results would sort all rows that follow it.
 
-The outbox stays whole. Most of its rows name no queue, and with partitions by key, even a global index makes the
-relay's claim many times slower.
+The outbox is not partitioned. Most of its rows name no queue, and with partitions by key, even a global index makes the
+relay's query for due rows many times slower.
 """
 
 from __future__ import annotations

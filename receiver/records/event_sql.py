@@ -1,8 +1,12 @@
-"""The SQL of `receiver_inbox`, apart from the store's transaction. Older tables have only the primary key.
+"""The SQL for reading and pruning `receiver_inbox`, the table with a row for each stored result event.
 
-    no row ──the store──▶ whole ──SHORTEN──▶ without its result, as `receiver.records.body` describes
+The transaction that inserts events has its own SQL, in `receiver.inbox`. Afterwards, a row can change once:
 
-REMOVE deletes a row in either state. `applied` says whether the event has advanced the view of its task.
+    no row ──INSERT──▶ whole ──REMOVE_RESULT──▶ without its result, as `receiver.records.body` describes
+
+REMOVE deletes a row in either state. The column `applied` says whether the event has advanced its task's *view*, the
+row in `receiver_task_views` with the task's latest state. `$scope` selects the rows of one receiver name and queue.
+Tables that older releases have created have no index but the primary key.
 
 Every transaction locks events before views, each in the order of their keys. Pruning skips rows that are locked.
 """
@@ -15,8 +19,8 @@ from receiver.records.access import sql
 from receiver.records.outbox import successors
 from receiver.records.schema import TASK_OF_EVENT
 
-# The index by_time also begins with the scope. If MySQL chose it, it would sort the inbox for each page, or lock other
-# rows.
+# The index by_time also begins with the columns of `$scope`. If MySQL chose it, it would sort the inbox for each page,
+# or lock other rows.
 _BY_ID: Final = "receiver_inbox FORCE INDEX (PRIMARY)"
 _WHERE_EVENT_IDS: Final = "WHERE $scope AND event_id IN ($event_ids) ORDER BY event_id"
 _NEXT_PAGE: Final = "$scope AND event_id > $after ORDER BY event_id LIMIT $most"
@@ -28,6 +32,7 @@ SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox G
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} {_WHERE_EVENT_IDS}")
 STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS}")
+"""Find those of the given ids that the inbox has."""
 # For MySQL, a text with a number that does not fit into a double is not JSON.
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
@@ -41,18 +46,23 @@ KEYS_AND_TIMES: Final = sql(
 _SELECT_IDS_AND_NEWEST: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
 SEEN_AMONG: Final = sql(f"{_SELECT_IDS_AND_NEWEST} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
 SEEN_BETWEEN: Final = sql(
-    f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first AND $last"
+    f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first"
+    " AND $last"
     " ORDER BY event_id LIMIT $most) AS found"
 )
-"""Read the stored ids in a range as one text, and the time and id of the newest of these rows. One value costs the
-driver far less than a row for each id."""
+"""SEEN_AMONG and SEEN_BETWEEN read the stored ids as one text, and the time and id of the newest of these rows. One
+value costs the driver far less than a row for each id.
+"""
 
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
 """Read a page of events. The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
 SMALL_PAGE: Final = sql(f"SELECT {_COLUMNS_UNLESS_LARGE} FROM {_BY_ID} WHERE {_NEXT_PAGE}")
+"""Read a page without a lock. An event of more than `$large` bytes comes as NULL."""
 TASK_PAGE: Final = sql(
-    f"SELECT {_COLUMNS_UNLESS_LARGE} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT_PAGE}"
+    f"SELECT {_COLUMNS_UNLESS_LARGE} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id"
+    f" AND {_NEXT_PAGE}"
 )
+"""Like SMALL_PAGE, for the events of one task."""
 PRUNABLE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT_PAGE}"
@@ -66,6 +76,7 @@ MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_WHERE_EVENT_
 REMOVE_RESULT: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
 )
+"""Replace an event's text with its pruned form."""
 REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_WHERE_EVENT_IDS}")
 
 INDEXES: Final = sql(
@@ -83,6 +94,7 @@ OLDER: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
     " AND (accepted_at < $at OR event_id < $event_id) ORDER BY accepted_at DESC, event_id DESC LIMIT $count"
 )
+"""Read the ids before a position, newest first."""
 COUNT_IN_PERIOD: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
@@ -92,8 +104,9 @@ _SINCE: Final = (
 )
 IDS_SINCE: Final = sql(_SINCE)
 IDS_SINCE_LOCKING: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
-"""Unlike SINCE, this also waits for rows that are not committed yet."""
+"""Unlike IDS_SINCE, this also waits for rows that are not committed yet."""
 
+# A checksum of the event's idempotency key, for an index on that expression.
 # Unlike MySQL's JSON functions, this reads only the beginning of a large event, and cannot fail an INSERT.
 _KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""
 CREATE_KEY_INDEX: Final = f"CREATE INDEX by_key ON receiver_inbox (({_KEY_HASH.format('event')}))"
@@ -117,10 +130,11 @@ DESCRIBE: Final = sql(
     f" JSON_VALUE({_VALID_JSON}, '$.labels.{successors.RESUBMITTED_KEY_LABEL}'), LENGTH(event)"
     f" FROM {_BY_ID} WHERE $scope AND event_id IN ($event_ids)"
 )
+"""Read what pruning must know of each event: its task, key, retried task, resubmitted key and size."""
 
 
 class OldEvent(NamedTuple):
-    """A row of OLD_EVENTS."""
+    """A row of OLD_EVENTS, which pages through the events that were stored before some time."""
 
     accepted_at: datetime
     event_id: str

@@ -1,4 +1,8 @@
-"""`0_receiver_fence`: one row for each receiver, with a time that only goes back if the database does.
+"""The SQL of `0_receiver_fence`, the table by which a receiver notices that its database was restored from a backup.
+
+The *fence* is one row for each receiver. Running receivers keep moving its time, `raised_at`, forward. So that time
+only goes back if the database does. The table's name sorts first, so a dump replaces it before any other table. A
+receiver that notices a restore pauses until an operator says that the restore is over.
 
     no row ──RESUME──▶ running ──PAUSE──▶ paused ──RESUME──▶ running
 
@@ -30,14 +34,15 @@ if TYPE_CHECKING:
 # One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
 _NEXT_TIME: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
+"""The highest time that this process has seen in the row."""
 _CLUSTER: Final = "OceanBase"
 
 
 def _select_with_server(rest: str) -> Statement:
-    """Return a query that begins with the server's name and a number that grows.
+    """Return a SELECT of the server's id and an increasing number, followed by the SQL `rest`.
 
-    Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But no restart or new leader takes a
-    commit back there. So the cluster counts as one run of one server, and its commit number orders the readings.
+    Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But there, no restart or new leader
+    undoes a commit. So the cluster counts as one run of one server, and its commit number orders the readings.
     """
     for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
     return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
@@ -46,6 +51,7 @@ def _select_with_server(rest: str) -> Statement:
 READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
 READ_SERVER: Final = _select_with_server("")
 CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
+"""Fails if one of the tables is missing, as during a restore."""
 RAISE: Final = sql(
     f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_NEXT_TIME}, {_SEEN})"
     " WHERE $scope AND raised_at >= $least AND NOT paused"
@@ -65,8 +71,9 @@ RESUME: Final = sql(
 class FenceReading(msgspec.Struct, frozen=True):
     """The fence's row at one moment.
 
-    `server_run` names the server and its start. `number` comes from a counter in that server's memory, so it orders the
-    readings of one run, and neither a dump nor a clock can take it back.
+    `server_run` identifies the MySQL server and its current run, from one start to the next. `number` comes from a
+    counter in that server's memory, so it orders the readings of one run, and neither a dump nor a clock can set it
+    back.
     """
 
     server_run: str
@@ -76,15 +83,16 @@ class FenceReading(msgspec.Struct, frozen=True):
 
 
 def parse_reading(rows: list[tuple[Any, ...]]) -> FenceReading | None:
-    """Return the answer to READ, or None if the row is missing."""
+    """Parse the rows of READ. Return None if the receiver has no fence row."""
     ((server, number, raised_at, paused),) = rows
     return None if raised_at is None else FenceReading(server_run_id(server, number), number, raised_at, bool(paused))
 
 
 def server_run_id(server: str, number: int) -> str:
-    """The upper bits of UUID_SHORT() are the time at which the server has started, and the others count its calls.
+    """Return an id that changes when the server restarts. `number` is a value of UUID_SHORT().
 
-    See the MySQL manual, "Miscellaneous Functions".
+    Its upper bits are the time at which the server started, and the others count the calls. See the MySQL manual,
+    "Miscellaneous Functions".
     """
     return server if server == _CLUSTER else f"{server}/{number >> 24}"
 

@@ -1,9 +1,12 @@
-"""Find, count and delete the receipts of a history. The functions raise NotCommitted, and are safe to cancel.
+"""Find, count and delete the receipts of a task's history, for retention and the dashboard.
 
-A history goes by the key of its first task. An operator's retry has that key too. A Celery task that is retried or
-sent again has a *successor* with a derived key, whose message in the outbox names the first key as its `lineage`.
+A *receipt* is the row that records a committed call of `once`; see `receiver.records.receipts`. A *history* is a task
+together with its retries, which share their receipts. It is identified by the idempotency key of its first task. An
+operator's retry has that key too. A Celery task that is retried or sent again has a *successor* with a derived key,
+whose message in the outbox names the first key as its `lineage`.
 
-A history can have any number of receipts. So a page has a fixed size, and the next one skips the rest of its last task.
+A history can have any number of receipts. So a page has a fixed size, and the next page skips the remaining receipts of
+its last task. The functions raise NotCommitted, and are safe to cancel.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -44,6 +47,7 @@ SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
     f" ORDER BY task_id LIMIT {PAGE_SIZE}"
 )
+"""Read the parameters of DELETE, and the size, for a page of these tasks' receipts."""
 DELETE: Final = sql(
     "DELETE FROM receiver_receipts"
     " WHERE task_key = $task_key AND queue_id = $queue_id AND step = $step AND task_id = $task_id"
@@ -59,10 +63,11 @@ KEYS_LIKE: Final = sql(
     f"SELECT operation_key {_IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
     " ORDER BY operation_key LIMIT $most"
 )
+"""Page through the keys in the outbox that match a pattern, such as the prefix of derived keys."""
 
 
 class ReceiptWriter(NamedTuple):
-    """A row of WRITERS. `written_at` is the time of one of the task's receipts."""
+    """A task that has written receipts, as a row of WRITERS. `written_at` is the time of one of them."""
 
     task_id: str
     task_key: str
@@ -71,12 +76,12 @@ class ReceiptWriter(NamedTuple):
 
 
 async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[str, str]:
-    """For those of these keys that belong to successors, return the keys of their histories."""
+    """Map each of these keys that belongs to a successor to the key of its history."""
     key_and_lineage = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
     return {key: lineage for key, lineage in key_and_lineage if lineage}
 
 
 async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
-    """Return those of these histories that have a receipt."""
+    """Return those of these history keys that have at least one receipt."""
     pages = keyset_pages(lambda after: rows.fetch(_KEYS_WITH_RECEIPTS, keys=list(task_keys), after=after), after="")
     return {task_key async for page in pages for (task_key,) in page}

@@ -1,7 +1,10 @@
-"""`receiver_messages`: a row for each message that `first_time` has let through. The application's driver runs this.
+"""The SQL of `receiver_messages`, the table by which `first_time` recognises a duplicate message, such as a webhook.
 
-The row commits with the application's own rows, and never changes. A copy of the message waits at its INSERT for that
-transaction to end. Texts travel as hexadecimal digits, so no character set of the connection can change them.
+`first_time` inserts a row for each message that it lets through, with the application's own driver and transaction. The
+row commits with the application's rows, and never changes. A concurrent duplicate waits at its INSERT for that
+transaction to end. Texts are sent as hexadecimal digits, so that the connection's character set cannot change them.
+
+The statements for SQLite are for applications whose tests run on it.
 """
 # ruff: noqa: S608 - only constants are formatted
 

@@ -1,12 +1,12 @@
-"""Bring the receiver's tables from the version that they have to the version of this program.
+"""Schema migration: bring the receiver's tables from the version that they have to the version of this program.
 
-Version 1 are the two tables of `schema.sql`. Each later step is one statement that also writes its version into the
-comment of its table, so a step that adds a table needs only CREATE. MySQL runs such a statement completely or not at
-all (manual, "Atomic Data Definition Statement Support"), so after a crash at any moment, the highest comment is right
-and the next run goes on from there.
+Version 1 consists of the two tables of `schema.sql`. Each later step is one statement that also writes its version into
+the comment of its table, so a step that adds a table needs only the privilege CREATE. MySQL runs such a statement
+completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
+highest version in a comment is correct, and the next run continues from there.
 
-A named lock keeps two migrations of one database apart. It belongs to the connection, so a process that dies releases
-it, on OceanBase after up to a minute.
+A named lock keeps two migrations of one database apart. It belongs to the connection (the `Lane`), so a process that
+dies releases it, on OceanBase after up to a minute.
 """
 
 from __future__ import annotations
@@ -89,8 +89,8 @@ STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
 async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
     """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
 
-    The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if a person has to act
-    first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
+    The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if an operator has to
+    act first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and repeat.
     """
     async with Lane(dsn, _TIMES, name="receiver-migrate") as lane:
         applied: list[MigrationStep] = []
@@ -122,7 +122,7 @@ async def _add_indexes(lane: Lane) -> None:
 
 
 async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
-    """Like `Lane.define`, with the collation and the partitions for this server."""
+    """Run a DDL statement with `Lane.define`, after adapting its collation and partitions to this server."""
     text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 

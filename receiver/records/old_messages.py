@@ -1,4 +1,8 @@
-"""Count and delete the old rows of `receiver_messages`. All statements read a bounded range of the index by time."""
+"""The SQL with which pruning counts and deletes the old rows of `receiver_messages`.
+
+That table has a row for each message that `first_time` has seen; see `receiver.records.messages`. All queries here read
+a bounded range of its index by time.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -13,9 +17,9 @@ LOCK: Final = sql(
     f"SELECT source, message_key, received_at {_BY_TIME} received_at >= $since AND received_at < $before"
     " ORDER BY received_at LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-"""It locks each row and its entry in the index, so DELETE has nothing to wait for. At READ COMMITTED, it locks no gap.
+"""Lock a batch of old rows and their index entries, so that DELETE need not wait. At READ COMMITTED, no gap is locked.
 
-`since` passes over the rows of earlier batches, which stay in the index while any older transaction is open.
+`$since` skips the rows of earlier batches, which stay in the index for as long as any older transaction is open.
 """
 DELETE: Final = sql("DELETE FROM receiver_messages WHERE source = $source AND message_key = $message_key")
 
@@ -23,5 +27,5 @@ END_OF_PAGE: Final = sql(
     f"SELECT MAX(received_at) FROM (SELECT received_at {_BY_TIME} received_at > $after AND received_at < $before"
     " ORDER BY received_at LIMIT $most) AS page"
 )
-"""The time of the last among the next old rows, or NULL if there are none."""
+"""The time of the last of the next `$most` old rows, or NULL if there are none. COUNT then counts up to that time."""
 COUNT: Final = sql(f"SELECT COUNT(*) {_BY_TIME} received_at > $after AND received_at <= $until")

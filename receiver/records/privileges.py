@@ -1,4 +1,8 @@
-"""Find out whether the account can use a table. MySQL checks the privileges also for a statement that finds no row."""
+"""Find out whether the MySQL account can use a table, without changing any data.
+
+MySQL checks the privileges even for a statement that matches no row. So the checks at startup and in `receiver doctor`
+run these harmless statements, and see whether they fail.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations

@@ -1,20 +1,24 @@
-"""`receiver_quarantine`, the dead-letter table: one row for each delivery whose event the receiver has refused.
+"""The SQL of `receiver_quarantine`, the dead-letter table: one row for each delivery whose event was refused.
 
     open ──▶ stored       the event has arrived again or was retried, and is now in the inbox
-    open ──▶ discarded    by a person, or by a task that has given up; a retry can still store it
+    open ──▶ discarded    by an operator, or by a task that has given up; a retry can still store it
 
-An event counts as stored when the inbox has it with the same digest. So nothing has to be marked after it has arrived
-again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
-event that is stored. The row of a discarded event is the record of that decision, so it stays and does not count.
-Such rows can be many, so the queries skip them with the indexes `by_state` and `by_event`, if the table has these.
+The state is computed. An event counts as stored when the inbox has it with the same digest, so nothing has to be marked
+after it has arrived again and was stored. The receiver's account cannot delete rows. When the table is full, a new
+event takes the row of an event that is stored. The row of a discarded event is the record of that decision, so it
+stays, and does not count towards the limit. There can be many such rows, so the queries skip them with the indexes
+`by_state` and `by_event`, if the table has these.
 
-A row also holds a person's request that a worker tries its event again. An open row then has `times_seen = 0`. A
-discarded row has the largest `discarded_at` instead. So it stays discarded for deliveries, replays and older releases,
-no retention removes it, and `by_state` finds it among any number of others. The worker that takes a request sets
-`last_seen_at` to the end of its lease. The next refusal ends the request, and so does a discard.
+A row also holds an operator's *request* that a worker retries its event. No column is reserved for that:
 
-A discard locks its row before it inserts Celery's notice into the outbox. Pruning locks a task's events and views
-before its rows here.
+- An open row with a request has `times_seen = 0`.
+- A discarded row with a request has the largest possible `discarded_at`. So it stays discarded for deliveries, replays
+  and older releases, no retention removes it, and `by_state` finds it among any number of others.
+- The worker that takes a request sets `last_seen_at` to the end of its lease.
+- The next refusal ends the request, and so does a discard.
+
+A discard locks its row before it inserts Celery's failure notice into the outbox. Pruning locks a task's events and
+views before its rows here. `$scope` selects the rows of one receiver name and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -53,15 +57,15 @@ class QuarantineState(StrEnum):
     """What has become of a refused event."""
 
     OPEN = "open"
-    """It waits for a person."""
+    """It waits for an operator."""
     STORED = "stored"
     """It was accepted later. The inbox has it."""
     DISCARDED = "discarded"
-    """A person has decided that it is not needed."""
+    """An operator has decided that it is not needed."""
 
 
 class QuarantinedIds(NamedTuple):
-    """The ids of a refused event that waits for a person.
+    """The ids of a refused event that waits for an operator.
 
     `recorded_event_id` is the stored event that it conflicts with, if any.
     """
@@ -89,10 +93,11 @@ _IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
 _RESTORE_DISCARDED_AT: Final = (
     f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
 )
+"""Ends the request of a discarded row, by giving it a real time again."""
 _CLEAR_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
 # An older release leaves `times_seen = 0` when it discards a row.
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
-# Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
+# JSON keys are sorted, so `handler` and `key` are at the beginning of the text, before any of the user's data.
 _EVENT_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
@@ -101,8 +106,10 @@ _COLUMNS: Final = (
 # These are the rows that are not discarded, those that were discarded last, and those of one delivery or event.
 _SELECT_IDS_WHERE: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
 _FROM_RECENT: Final = (
-    f"FROM ({_SELECT_IDS_WHERE} discarded_at IS NULL UNION {_SELECT_IDS_WHERE} delivery_id = $id UNION {_SELECT_IDS_WHERE} event_id = $id"
-    f" UNION ({_SELECT_IDS_WHERE} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
+    f"FROM ({_SELECT_IDS_WHERE} discarded_at IS NULL UNION {_SELECT_IDS_WHERE} delivery_id = $id"
+    f" UNION {_SELECT_IDS_WHERE} event_id = $id"
+    f" UNION ({_SELECT_IDS_WHERE} discarded_at IS NOT NULL"
+    f" ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
     " STRAIGHT_JOIN receiver_quarantine AS q ON delivery_id = id WHERE $scope"
 )
 _OPEN_AND_NEWEST_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
@@ -112,20 +119,25 @@ RECORD_REPEAT: Final = sql(
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
     f" {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
 )
+"""Count another refusal of a delivery that already has a row."""
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
 FIND_REUSABLE: Final = sql(
     f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
+"""Find the oldest row whose event is stored by now. In a full table, REUSE gives it to a new delivery."""
 REUSE: Final = sql(
-    f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_WHERE_DELIVERY}"
+    "UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0,"
+    f" first_seen_at = UTC_TIMESTAMP(6) {_WHERE_DELIVERY}"
 )
 _KEY_COLUMNS: Final = ("consumer_name", "queue_id", "delivery_id")
 _VALUE_COLUMNS: Final = (
     "reason", "detail", "event_id", "task_id", "event", "event_sha256", "recorded_event_id", "recorded_sha256",
 )  # fmt: skip
 ADD: Final = Statement(
-    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY_COLUMNS, *_VALUE_COLUMNS))}, times_seen, first_seen_at, last_seen_at)"
-    f" VALUES ({', '.join(['%s'] * len((*_KEY_COLUMNS, *_VALUE_COLUMNS)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
+    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY_COLUMNS, *_VALUE_COLUMNS))}, times_seen, first_seen_at,"
+    " last_seen_at)"
+    f" VALUES ({', '.join(['%s'] * len((*_KEY_COLUMNS, *_VALUE_COLUMNS)))}, 1, UTC_TIMESTAMP(6),"
+    " UTC_TIMESTAMP(6)) AS new"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUE_COLUMNS)},"
     f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_RESTORE_DISCARDED_AT}",
     (*_KEY_COLUMNS, *_VALUE_COLUMNS),
@@ -136,6 +148,7 @@ SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
+"""Find the unstored events that have `$id` as one of their ids, or the JSON text `$member` near their beginning."""
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
@@ -156,23 +169,26 @@ TAKE_REQUEST: Final = sql(
 )
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
+"""Find those of these deliveries that are open and contain `$mark`, which marks a payload of an `exactly_once` task."""
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
+"""Give a row the digest of the event in the inbox, so that it counts as stored."""
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
 OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
-"""Find the ids of all events that wait for a person. There are about `MAX_EVENTS` at most."""
+"""Find the ids of all events that wait for an operator. There are about `MAX_EVENTS` at most."""
 DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
 DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
 )
 DISCARDED_BEFORE: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
+    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at"
+    " AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
 REMOVE_FOR_EVENTS: Final = sql(
@@ -184,7 +200,7 @@ LAST_DISCARDED: Final = sql(
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
-"""A request for a retry has a time in the far future."""
+"""Page through the discarded events, newest first. Those with a request have a time in the far future."""
 _SMALL_BYTES: Final = 8192
 OUTLINES: Final = sql(
     f"SELECT delivery_id, IF(OCTET_LENGTH(event) <= {_SMALL_BYTES}, CAST(event AS BINARY),"
@@ -192,7 +208,9 @@ OUTLINES: Final = sql(
     " IF(LOCATE($mark, event), '$.result.payload.body', '$.result'), '$.result.end', '$.result.value') AS BINARY))"
     f" {_FROM_SCOPE} AND delivery_id IN ($ids)"
 )
+"""Read events for display. A large one comes without its result, or without its Celery arguments."""
 TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
     f" AND queue_id = $queue_id AND NOT {_IS_STORED}"
 )
+"""Move the unstored events of other receiver names to `$name`."""

@@ -1,8 +1,10 @@
-"""Read-only queries for people: single rows, the newest events, and the sizes of the tables.
+"""Read-only queries for the commands and the status page: single events, the newest events, and table sizes.
 
-The tables of older receivers have no index by time. There, the newest and oldest events can only be found by reading
-everything. So the server ends these queries after two seconds, and `TooLarge` says what to do. The web page repeats its
-queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
+The *inbox* has a row for each stored result event, and a task's *view* is the row with its latest state.
+
+Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
+a full scan. So the server aborts these queries after two seconds, and `TooLarge` says what to do. The web page repeats
+its queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ class StoredEvent(NamedTuple):
 
 
 class View(NamedTuple):
-    """A row of the views, without its key."""
+    """A task's latest state, as a row of `receiver_task_views` without its primary key."""
 
     state: str
     task_version: int
@@ -87,7 +89,10 @@ class Size(NamedTuple):
 
 
 class TableStats(NamedTuple):
-    """What is known about the tables without reading their rows. `now` is the time of the database."""
+    """What is known about the tables without reading their rows.
+
+    `now` is the database's time, and `indexed` says whether the inbox has an index by time.
+    """
 
     now: datetime
     sizes: dict[str, Size]

@@ -1,13 +1,17 @@
-"""`receiver_receipts`: a row for each step of a task that has committed. The application's driver executes this SQL.
+"""The SQL of `receiver_receipts`, by which `once` commits a step of a task only once, despite retries of the task.
+
+A *step* is one call of `once`. Its *receipt* is a row that commits in the application's own transaction, and has the
+call's return value. A later attempt that finds the receipt returns that value, and does not run the step again. The
+application's driver executes these statements:
 
     INSERT, with no value  ->  the application's own statements  ->  STORE_VALUE  ->  COMMIT
 
 A receipt never changes after its COMMIT. One without a value shows that a statement such as TRUNCATE has committed the
 call halfway. A transaction locks its one receipt before any of the application's rows, so a second attempt waits at the
-INSERT while it holds nothing. `first_time` inserts the value `null` at once, in its caller's transaction.
+INSERT while it holds no lock. `first_time` inserts the value `null` at once, in its caller's transaction.
 
-A receipt can have a *note*: a second row, written by the same INSERT, whose value says what the call was. Its `step`
-begins with a hyphen, so it sorts before all receipts, and a worker that knows no notes never looks for it.
+A receipt can have a *note*: a second row, written by the same INSERT, whose value describes the call. Its `step` begins
+with a hyphen, so it sorts before all receipts, and a worker of a release without notes never reads it.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -20,6 +24,7 @@ PAGE_SIZE: Final = 1000
 _SHORT_VALUE_BYTES: Final = 1024
 
 _WHERE_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
+"""A *history* is a task and all its retries. They share the key of the first task, and so their receipts."""
 _WHERE_STEP: Final = f"{_WHERE_HISTORY} AND step = %(step)s"
 _ATTEMPT_VALUES: Final = (
     "%(task_key)s, %(queue_id)s, CONVERT(UNHEX(%(celery_id_hex)s) USING utf8mb4), %(task_id)s, %(attempt_id)s,"
@@ -27,27 +32,33 @@ _ATTEMPT_VALUES: Final = (
 )
 
 IS_RECEIPT: Final = "step >= '0'"
+"""A condition that excludes the notes."""
 INSERT: Final = (
     "INSERT INTO receiver_receipts (task_key, queue_id, celery_id, task_id, attempt_id, session_id, written_at, step,"
     f" value) VALUES ({_ATTEMPT_VALUES}, %(step)s, %(value)s)"
 )
 INSERT_WITH_NOTE: Final = f"{INSERT}, ({_ATTEMPT_VALUES}, %(note_step)s, %(note)s)"
-STORE_VALUE: Final = f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP} AND attempt_id = %(attempt_id)s AND value IS NULL"
+STORE_VALUE: Final = (
+    f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP}"
+    " AND attempt_id = %(attempt_id)s AND value IS NULL"
+)
 READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_WHERE_STEP}"
 READ_LOCKING: Final = (
-    f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s, %(note_step)s)"
+    f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s,"
+    " %(note_step)s)"
     " FOR SHARE"
 )
-"""A receipt and its note, for a transaction whose snapshot can be older than they are."""
+"""Read a receipt and its note with a lock, for a transaction whose snapshot can be older than they are."""
 SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
-"""A page of the receipts of other attempts."""
+"""Read a page of the receipts that other attempts have written, if their values are short."""
 SAVEPOINT: Final = "SAVEPOINT receiver_once"
 ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
 PREPARE_KILL: Final = "PREPARE once_kill FROM %(kill)s"
 EXECUTE_KILL: Final = "EXECUTE once_kill"
+"""End the session of an earlier attempt that holds a receipt. A proxy could intercept a KILL that is not prepared."""
 
 
 class Receipt(NamedTuple):
@@ -59,7 +70,7 @@ class Receipt(NamedTuple):
 
 
 def step_of(scope: str, key: str) -> str:
-    """Return the column `step`. Stored receipts depend on this, so it may never change."""
+    """Return the column `step` for a call's key. Stored receipts depend on this, so it may never change."""
     return hashlib.sha256(f"{scope}\n{key}".encode()).hexdigest()[:32]
 
 

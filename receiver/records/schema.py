@@ -1,7 +1,8 @@
-"""The tables as SQLAlchemy Core: the two of `schema.sql`, and those of `receiver.records.migrate`.
+"""The receiver's tables as SQLAlchemy Core: the two of `schema.sql`, and those that `receiver.records.migrate` adds.
 
-Users create tables from `metadata`, so it is complete, with the comments. A test compares it with the SQL in a real
-database. A new table needs a `Table` here, a file in `migrations/`, and a migration in `receiver/django/migrations/`.
+Users create tables from `metadata`, so it is complete, down to the column comments, which are in Chinese in the
+database too. A test compares it with the SQL in a real database. A new table needs a `Table` here, a file in
+`migrations/`, and a migration in `receiver/django/migrations/`.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from receiver.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
 
 CONSUMER_NAME_LENGTH: Final = 64
 
-# Members are sorted, so an event's own `task_id` is the last in its text. Bytes are searched from the end, so the size
-# of the result hardly matters. Unlike MySQL's JSON functions, this cannot fail an INSERT.
+# An SQL expression for the task id in an event's JSON. Its keys are sorted, so the event's own `task_id` is the last in
+# the text. Bytes are searched from the end, so the size of the result hardly matters. Unlike MySQL's JSON functions,
+# this cannot fail an INSERT.
 TASK_OF_EVENT: Final = (
     "LEFT(SUBSTRING_INDEX(SUBSTRING_INDEX(SUBSTRING_INDEX("
     """CAST(event AS BINARY), _utf8mb4'"task_id":', -1), _utf8mb4'"', 2), _utf8mb4'"', -1), 32)"""
@@ -54,6 +56,7 @@ def _time_column(name: str, *, comment: str, nullable: bool = False) -> Column[A
     return Column(name, DATETIME(fsp=6), nullable=nullable, comment=comment)
 
 
+# Each result event that was stored. Its primary key recognises a duplicate delivery.
 receiver_inbox: Final = Table(
     "receiver_inbox",
     metadata,
@@ -68,6 +71,7 @@ receiver_inbox: Final = Table(
     Index("by_time", "consumer_name", "queue_id", "accepted_at"),
     **_OPTIONS,
 )
+# The latest state and result of each task.
 receiver_task_views: Final = Table(
     "receiver_task_views",
     metadata,
@@ -84,6 +88,7 @@ receiver_task_views: Final = Table(
     **_OPTIONS,
 )
 
+# The dead-letter table: events that the receiver has refused.
 receiver_quarantine: Final = Table(
     "receiver_quarantine",
     metadata,
@@ -108,6 +113,7 @@ receiver_quarantine: Final = Table(
     **_OPTIONS,
 )
 
+# A key-value store for the receiver's own bookkeeping.
 receiver_state: Final = Table(
     "receiver_state",
     metadata,
@@ -120,6 +126,7 @@ receiver_state: Final = Table(
     **_OPTIONS,
 )
 
+# The tasks that the application has committed, on their way to Orbit.
 receiver_outbox: Final = Table(
     "receiver_outbox",
     metadata,
@@ -141,6 +148,7 @@ receiver_outbox: Final = Table(
     **_OPTIONS,
 )
 
+# A time that only goes back in a restore from a backup. The name sorts first, so a dump replaces this table first.
 receiver_fence: Final = Table(
     "0_receiver_fence",
     metadata,
@@ -152,6 +160,7 @@ receiver_fence: Final = Table(
     **_OPTIONS,
 )
 
+# The tasks that the application has cancelled.
 receiver_revocations: Final = Table(
     "receiver_revocations",
     metadata,
@@ -165,6 +174,7 @@ receiver_revocations: Final = Table(
     **_OPTIONS,
 )
 
+# The parts of Celery messages that are too large for the outbox.
 receiver_bodies: Final = Table(
     "receiver_bodies",
     metadata,
@@ -179,6 +189,7 @@ receiver_bodies: Final = Table(
     **_OPTIONS,
 )
 
+# The commands and replies of Celery's remote control.
 receiver_control: Final = Table(
     "receiver_control",
     metadata,
@@ -195,6 +206,7 @@ receiver_control: Final = Table(
     **_OPTIONS,
 )
 
+# Celery's result backend.
 receiver_results: Final = Table(
     "receiver_results",
     metadata,
@@ -211,6 +223,7 @@ receiver_results: Final = Table(
     **_OPTIONS,
 )
 
+# For each chord and each task with `after`, how many of the tasks that it waits for have finished.
 receiver_joins: Final = Table(
     "receiver_joins",
     metadata,
@@ -236,6 +249,7 @@ receiver_joins: Final = Table(
     **_OPTIONS,
 )
 
+# The tasks that a row of `receiver_joins` waits for.
 receiver_members: Final = Table(
     "receiver_members",
     metadata,
@@ -250,6 +264,7 @@ receiver_members: Final = Table(
     **_OPTIONS,
 )
 
+# The entries of Celery's scheduler, and when each has last run.
 receiver_beat: Final = Table(
     "receiver_beat",
     metadata,
@@ -267,6 +282,7 @@ receiver_beat: Final = Table(
     **_OPTIONS,
 )
 
+# The calls of `once` that have committed, with their return values.
 receiver_receipts: Final = Table(
     "receiver_receipts",
     metadata,
@@ -284,6 +300,7 @@ receiver_receipts: Final = Table(
     **_OPTIONS,
 )
 
+# The messages that `first_time` has let through, by which it recognises a duplicate.
 receiver_messages: Final = Table(
     "receiver_messages",
     metadata,

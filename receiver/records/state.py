@@ -1,6 +1,7 @@
-"""Named values in `receiver_state`. A `scope` has `consumer_name` and `queue_id`.
+"""Read and write `receiver_state`, a key-value store for the receiver's own bookkeeping.
 
-A value is missing, set, or empty. An empty value counts as deleted, because the account has no DELETE. The module that
+Each value has a name and a `scope`, which is a `consumer_name` (the receiver's name) and a `queue_id`. A value is
+missing, set, or empty. An empty value counts as deleted, because the account has no DELETE privilege. The module that
 writes a value defines its name and its encoding.
 
 The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
@@ -34,12 +35,13 @@ DATABASE_ID: Final = "database_id"
 """Each receiver writes this value at its first start, so its rows also tell who uses the database."""
 _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
-a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
+"""The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove a
+prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive.
+"""
 _REMOVED_UNTIL: Final = "removed_until"
 _WHOLE_DATABASE: Final = {"consumer_name": SHARED_OWNER, "queue_id": ""}
 _EMBEDDED_QUEUE: Final = "embedded_queue_id"
-"""It records that the database has an embedded Orbit, because two Orbits must not take tasks from one outbox."""
+"""Records that Orbit runs embedded in this database, because two Orbits must not take tasks from one outbox."""
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -57,7 +59,7 @@ _NAMED_LIKE: Final = sql(
 RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
 QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
-"""A queue comes once for each name under which a receiver of it has started."""
+"""Like RECEIVED_QUEUES, but a queue appears once for each name under which a receiver of it has started."""
 FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM receiver_state WHERE name = '{DATABASE_ID}' AND queue_id <> $queue_id")
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
@@ -82,7 +84,10 @@ class Note(NamedTuple):
 
 
 async def read_with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], prefix: str, most: int) -> list[Note]:
-    """Return the first values whose names begin so; none without the table. Raises NotCommitted. Safe to cancel."""
+    """Return up to `most` values whose names begin with `prefix`, or none if the table is missing.
+
+    Raises NotCommitted. Safe to cancel.
+    """
     rows = await RowReader(lane, scope, CALL_TIMEOUT_S).fetch_if_migrated(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
     return [Note(*row) for row in rows]
 

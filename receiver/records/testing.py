@@ -1,4 +1,7 @@
-"""The SQL for the tests of applications. These are texts, because Django's tests load no SQLAlchemy for them."""
+"""The SQL with which `receiver.testing` lists and clears the outbox in an application's own tests.
+
+The statements are plain strings, so that Django's tests need not load SQLAlchemy for them.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final
@@ -9,14 +12,17 @@ WRITTEN: Final = (
     f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> '{RowState.DISCARDED}'"
     " ORDER BY created_at, operation_key LIMIT 100000"
 )
+"""All tasks in the outbox, except the discarded ones."""
 WAITING: Final = (
     f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state = '{RowState.WAITING}'"
     " ORDER BY created_at, due_at, operation_key LIMIT 100000"
 )
+"""The tasks that are ready to run."""
 WITH_AFTER: Final = (
     f"SELECT operation_key, queue_id FROM receiver_outbox WHERE state = '{RowState.BLOCKED}'"
     f" AND due_at < UTC_TIMESTAMP() + INTERVAL {CHORDS_AHEAD_S} SECOND LIMIT 100000"
 )
+"""The tasks that are blocked by the option `after`. The blocked rows of chords are due much later than these."""
 DELETE_ALL: Final = {
     table: f"DELETE FROM {table}"
     for table in (

@@ -1,9 +1,10 @@
-"""The SQL of `receiver_task_views`, apart from the store's transaction.
+"""The SQL for reading, repairing and pruning `receiver_task_views`, which has one row, its *view*, for each task.
 
-A task's row has the state and the result of its event with the highest version. The store creates the row, and only
-moves it to a higher version. `receiver rebuild-view` repairs it from the inbox, and pruning removes it with its events.
+A view has the state and the result of the task's event with the highest version. The transaction that stores events
+(`receiver.inbox`) has its own SQL. It creates the row, and only moves it to a higher version. `receiver rebuild-view`
+repairs the row from the events in the inbox, and pruning removes it together with them.
 
-Views are locked after events, in the order of their keys.
+Views are locked after events, in the order of their keys. `$scope` selects the rows of one receiver name and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -26,33 +27,37 @@ READ: Final = sql(
     f"SELECT state, task_version, last_event_id, applied_events, created_at, updated_at, result {_FROM_TASK_IDS}"
 )
 DIGESTS: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS}")
+"""Read views with a digest in place of each result, which is enough to compare them with their events."""
 PAGE: Final = sql(
-    f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after ORDER BY task_id LIMIT $most"
+    f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after"
+    " ORDER BY task_id LIMIT $most"
 )
 LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LAST_EVENT}")
 # The text of an event has the id of its task exactly in this form, because it is canonical.
 WITH_EVENTS: Final = sql(
     f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""
 )
+"""Like DIGESTS, and also whether the inbox has the view's last event and that event is about this task."""
 
 LOCK: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS} FOR UPDATE")
 LOCK_OLD: Final = sql(
     f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_FROM_TASK_IDS} FOR UPDATE SKIP LOCKED"
 )
-"""The application can lock views by reading them, and must not get a deadlock from a removal."""
+"""Skips locked views. The application can lock views by reading them, and must not get a deadlock from pruning."""
 _TABLE_AND_SET: Final = (
     "receiver_task_views SET task_version = $task_version, last_event_id = $last_event_id, state = $state,"
     " updated_at = UTC_TIMESTAMP(6)"
 )
 CREATE: Final = sql(
-    f"INSERT INTO {_TABLE_AND_SET}, result = $result, consumer_name = $consumer_name, queue_id = $queue_id, task_id = $task_id,"
+    f"INSERT INTO {_TABLE_AND_SET}, result = $result, consumer_name = $consumer_name, queue_id = $queue_id,"
+    " task_id = $task_id,"
     " applied_events = 1, created_at = UTC_TIMESTAMP(6)"
 )
 REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_WHERE_TASK}")
 REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_WHERE_TASK}")
-"""For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
+"""Deletes one view. For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
 
 STATES: Final = sql(
     "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
@@ -71,7 +76,7 @@ SIZES: Final = sql(
 
 
 class Outcome(NamedTuple):
-    """A row of OUTCOMES, without the task's id. Only a plain success rules out that a retry has followed."""
+    """A row of OUTCOMES, without the task's id. `may_continue` is false only if no retry can have followed the task."""
 
     state: str
     stored_at: datetime

@@ -1,7 +1,10 @@
 """The table `receiver_outbox`: the tasks that an application has committed, on their way to Orbit.
 
-The state of a row is a `states.RowState`. Most rows are written as waiting, become submitted, and are pruned. These are
-all transitions. The statements in capitals are in `transitions`. Their callers are in this package or in `receiver`.
+The *relay*, a loop in every receiver, submits the rows to Orbit. The state of a row is a `states.RowState`. Most rows
+are written as waiting, become submitted, and are pruned. A blocked row waits for other tasks, which its *join* counts.
+A *replay* delivers results again, as after a restore from a backup, and so derives their follow-up tasks again.
+
+These are all transitions. The statements in capitals are in `transitions`, and the callers are here or in `receiver`.
 
 | from                 | to          | statement          | made by                  | when                          |
 |----------------------|-------------|--------------------|--------------------------|-------------------------------|
@@ -14,40 +17,43 @@ all transitions. The statements in capitals are in `transitions`. Their callers 
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
 | blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
-| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived_tasks.give_up  | a replay has doubled a chord  |
-| waiting (5)          | submitted   | MARK_SUBMITTED     | the relay: claims.settle | Orbit has accepted the task   |
+| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived_tasks    | a replay has doubled a chord  |
+| waiting (5)          | submitted   | MARK_SUBMITTED     | claims.record_outcomes   | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
-| waiting              | refused     | MARK_FAILED        | the relay: claims.settle | the task is at fault          |
-| waiting              | waiting     | MARK_FAILED        | the relay: claims.settle | any other failure             |
-| waiting, submitted   | submitted   | FOLLOW             | flows.commit_hook        | a result is stored (6)        |
-| waiting, submitted   | submitted   | FOLLOW_TEXT        | quarantine.resubmission  | `quarantine resubmit`         |
+| waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | the task is at fault          |
+| waiting              | waiting     | MARK_FAILED        | claims.record_outcomes   | any other failure             |
+| waiting, submitted   | submitted   | POINT_TO_TASK      | flows.commit_hook        | a result is stored (6)        |
+| waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | quarantine.resubmission  | `quarantine resubmit`         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
-| refused              | submitted   | MARK_SUBMITTED     | restore.derived_tasks          | a replay finds it in Orbit    |
+| refused              | submitted   | MARK_SUBMITTED     | restore.derived_tasks    | a replay finds it in Orbit    |
 | submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
 
-1. The application, a task, beat, or the quarantine when it announces a failure. In Django's tests,
-   `django.under_test` also empties the whole table.
+1. The application, a task, Celery's beat, or the quarantine (the dead-letter table) when it announces a failure.
+   In Django's tests, `django.under_test` also empties the whole table.
 2. Or refused, if a replay has derived the task; see `replayed`.
 3. Also when the task is cancelled, so that a worker drops it, and when an operator starts it (`flows.repairs.start`).
 4. The dashboard's buttons call the same functions as these commands of `receiver`.
-5. Or any state that the row has got while it was being sent: a discard then comes too late.
-6. Only that of an operator's repair (`successors`), or that of a join's member which the relay has not marked yet.
+5. Or any state that the row has got while the relay was sending it: a discard then comes too late.
+6. Only that of an operator's repair (`successors`), or that of an awaited task which the relay has not marked yet.
 
 The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
 it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds
-no lock while it asks Orbit, and locks the note of `changed` after its rows.
+no lock during a request to Orbit, and locks the value of `changed_payloads` after its rows.
 
-states             the states, the meanings of `due_at`, and the two documents of `request`
-transitions        every statement that writes, apart from the clean-up of tests and the INSERT of senders
-inserts, core      that INSERT, as text and for SQLAlchemy, and what its errors mean
-order              the place of a new row in the relay's line, and how late a waiting row is
-claims             the relay's transactions
-rows, unsent       the rows for commands and pages, without and with their requests
-progress, counts   the queries of senders: how far a task has come, and how many wait
-replayed, changed  the tasks that a replay derives again, and those of them that had other arguments
-successors         which task a key stands for after an operator's repair
-blocked, pruning   the lookups of flows, and the deletion of finished rows
+  states              the states, the meanings of `due_at`, and the two documents of `request`
+  transitions         every statement that writes, apart from the clean-up of tests and the INSERT of senders
+  inserts             that INSERT as text, and what its errors mean
+  sqlalchemy_insert   the same INSERT for SQLAlchemy
+  order               the order in which rows are sent, and how late a waiting row is
+  claims              the relay's transactions
+  rows, unsent        the rows for commands and pages, without and with their requests
+  progress, counts    the queries of senders: how far a task has come, and how many wait
+  replayed            the tasks that a replay derives again
+  changed_payloads    those of them that had other arguments
+  successors          which task a key stands for after an operator's repair
+  blocked             the queries for blocked rows
+  pruning             the deletion of finished rows
 """

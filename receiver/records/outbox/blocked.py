@@ -1,4 +1,13 @@
-"""Find and lock the blocked rows, and read what the outbox says about their flows."""
+"""The SQL for the *blocked* rows of the outbox: tasks that are not sent to Orbit until other tasks have finished.
+
+There are two kinds: a task with the option `after`, and the callback of a Celery chord. What such a row waits for is
+counted in its *join*, a row of `receiver_joins`. A new row with `after` has no join yet, and carries the awaited keys
+after its request. A periodic *check* (`receiver.flows.checks`) makes the join, and releases the row once the join is
+complete. The dashboard, `receiver status` and pruning also read these rows.
+
+In the parameters, `$own` is the receiver's queue, and `$queue_id` a value of the column, which is empty if the row
+names no queue.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final, NamedTuple
@@ -18,9 +27,9 @@ from receiver.records.outbox.states import (
 from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
 
 MAX_ROWS_PER_ROUND: Final = 50
-"""A round of checks takes at most so many rows of each kind."""
+"""One round of checks takes at most this many rows of each kind."""
 MAX_CHORDS_SEARCHED: Final = 10_000
-"""What has no index is only searched among so many of the newest chords."""
+"""A search for a value that has no index only reads this many of the newest chords."""
 
 _AFTER_KEYS_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
 _WHERE_BLOCKED: Final = f"FORCE INDEX (by_state) WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id"
@@ -29,10 +38,11 @@ IS_CANCELLED: Final = (
     "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
     " AND (o.queue_id = '' OR r.queue_id IN (o.queue_id, ''))) >= o.created_at"
 )
+"""A condition for the outbox row `o`: its key was revoked after the row was written."""
 _MAX_REVOCATIONS: Final = 1000
-"""Each round looks at so many of the newest revocations. The row of any other waits for its usual check."""
+"""Each round reads this many of the newest revocations. The row of any older one waits for its regular check."""
 _AFTER_KEYS_PAGE_SIZE: Final = 5
-"""The keys of one row can take more than 1 MB."""
+"""It is small, because the awaited keys of one row can take more than 1 MB."""
 
 # The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `DueRow`.
 
@@ -43,7 +53,8 @@ LOCK_DUE: Final = sql(
 )
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
-    f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '') ORDER BY changed_at DESC LIMIT {MAX_ROWS_PER_ROUND})"
+    f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '')"
+    f" ORDER BY changed_at DESC LIMIT {MAX_ROWS_PER_ROUND})"
     f" UNION (SELECT o.operation_key, o.queue_id, {_AFTER_KEYS_BYTES} FROM"
     " (SELECT kind, target, queue_id, revoked_at FROM receiver_revocations FORCE INDEX (by_time)"
     f" WHERE revoked_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND)"
@@ -52,6 +63,7 @@ URGENT: Final = sql(
     " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
     f" AND o.state = '{RowState.BLOCKED}' AND r.revoked_at >= o.created_at)"
 )
+"""Find the rows to check before they are due: those whose join is complete, and those that were just cancelled."""
 CANCELLED: Final = sql(
     "SELECT o.operation_key FROM receiver_revocations AS r FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target AND o.queue_id = $queue_id"
@@ -61,6 +73,7 @@ TRY_LOCK_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
+"""Lock a row that has no join yet, and read its awaited keys. TRY_ means that a locked row is skipped."""
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
 _SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
@@ -83,8 +96,9 @@ UNCHECKED: Final = sql(
     f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER_PREFIX}', o.operation_key, ' ', o.queue_id))"
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
-"""How many rows with `after` have no join yet, and for how many seconds a check is overdue. A check that fails has
-postponed its row all the same, so a row without a join is late by its whole age."""
+"""Count the rows with `after` that have no join yet, and find by how many seconds a check is overdue. A check that
+fails has still postponed its row, so a row without a join is overdue by its whole age.
+"""
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
@@ -97,7 +111,7 @@ BY_CALLBACK: Final = sql(
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_PAYLOAD_FIELD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
-"""No check of a chord is ever due, so the chords are the last of the blocked rows."""
+"""Find a chord by its callback's Celery id. A chord's row is never due, so chords are the last of the blocked rows."""
 READ_AFTER_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     " WHERE operation_key = $key AND queue_id = $queue_id"
@@ -129,11 +143,17 @@ LIVE_KEYS: Final = sql(
     f"({_SELECT_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}') LIMIT $most)"
     f" UNION ALL ({_SELECT_KEYS} AND state = '{RowState.SUBMITTED}' AND due_at >= $since LIMIT $most)"
 )
-"""A refused row counts as live, and so does a failing result, because each is reported as a problem of its own."""
+"""Find the keys of tasks that may still run or report: unsent rows, and those submitted since `$since`. A refused row
+counts as live, and so does a failing result, because each is reported as a problem of its own.
+"""
 
 
 class AnnouncementRow(NamedTuple):
-    """A row of ANNOUNCED, in any state. It has the error code of the task that it is about, or is a chord's task."""
+    """A row of READ_ANNOUNCEMENTS, in any state.
+
+    An *announcement* is an internal task that runs Celery's follow-up work. It either reports another task's `state`
+    and error `code`, or it runs the callback of a `chord`.
+    """
 
     key: str
     state: str | None
@@ -142,12 +162,12 @@ class AnnouncementRow(NamedTuple):
 
     @property
     def is_chord(self) -> bool:
-        """Whether it is a chord's task. With a large callback, that lacks `chord`."""
+        """Whether it runs a chord's callback. `chord` cannot tell, because it is missing if the callback is large."""
         return self.state == "JOINED"
 
 
 class DueRow(NamedTuple):
-    """A blocked row. It has `new_bytes` of keys until its join is made."""
+    """A blocked row that needs a check. `new_bytes` is the size of its awaited keys, and 0 once its join is made."""
 
     key: str
     queue_id: str
@@ -160,7 +180,7 @@ class DueRow(NamedTuple):
 
 
 class BlockedNames(NamedTuple):
-    """What a blocked row says about itself."""
+    """The names that identify a blocked row for an operator. The last three are only set for a chord."""
 
     key: str
     queue_id: str
@@ -178,5 +198,5 @@ class BlockedNames(NamedTuple):
 
 
 async def read_announcements(rows: RowReader, keys: list[str]) -> list[AnnouncementRow]:
-    """Return what the rows with these keys announce. Raises NotCommitted. Safe to cancel."""
+    """Read the announcements with these keys. Raises NotCommitted. Safe to cancel."""
     return [AnnouncementRow._make(row) for row in await rows.fetch_if_migrated(READ_ANNOUNCEMENTS, keys=keys)]

@@ -1,7 +1,11 @@
-"""The keys of tasks to which a replay has given other arguments than Orbit has, until a person dismisses them.
+"""Remember the keys of tasks whose payloads differed in a replay, until an operator dismisses them.
 
-Such a task does not run again, and its result is for the first arguments. The keys are in one note of `receiver_state`
-for each queue. The calls run in the caller's transaction, so a key commits together with its row's new state.
+A *replay*, as after a restore from a backup, calls the application's result functions again, and these submit their
+follow-up tasks again under the same keys. Orbit does not run such a task a second time. So if the replay gave it
+another payload, its result is still for the first one, and an operator should know.
+
+The keys of each queue are kept in one value of `receiver_state`. The calls run in the caller's transaction, so a key
+commits together with the new state of its row in the outbox.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 MAX_KEYS: Final = 1000
-"""The note holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
+"""The value holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
 
 _VALUE_NAME: Final = "changed_tasks"
 
@@ -37,7 +41,7 @@ def warn(keys: Sequence[str]) -> None:
 
 
 async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
-    """Add keys. Without the table, only the log has them, and the receiver's start has warned of that."""
+    """Add keys. If `receiver_state` is unusable, only the log has them; the receiver warns of that at its start."""
     if keys and await state.find_obstacle(transaction) is None:
         stored = (await state.setdefault(transaction, _scope(queue_id), _VALUE_NAME, "")).split()
         await state.write(

@@ -1,11 +1,15 @@
-"""The relay's transactions. A claim moves the due time of some rows and commits, so no lock lasts while Orbit is asked.
+"""The transactions of the relay, which submits the outbox's rows to Orbit: poll, claim, and record the outcomes.
 
-A claim skips locked rows, and remembers no position: a row that commits late is as due as any other. If a claim or its
-outcome is lost, the rows become due again, and Orbit recognises their keys. A leading relay needs no claim for
-the few rows that its poll has read; see `receiver.outbox.unclaimed`.
+A *claim* is a short lease. It moves the `due_at` of some rows into the future and commits, so other relays leave them
+alone, and no lock is held during the request to Orbit. A claim skips locked rows, and remembers no position, so it
+cannot miss a row that commits late. If a claim or its outcome is lost, the rows become due again, and Orbit recognises
+their idempotency keys. The leading relay needs no claim for the few rows that its poll has read; see
+`receiver.outbox.unclaimed`.
 
-A new due time or state moves the row in the index `by_state`, so it must wait if the application has locked that gap.
-A claim `InPlaceClaim` changes no indexed column, and so never waits for a gap.
+A new `due_at` or state moves the row in the index `by_state`, so it must wait if the application holds a gap lock
+there. An `InPlaceClaim` changes no indexed column, and so never waits for a gap.
+
+In the SQL, `$own` is the relay's queue, and `$queue_id` a value of the column, which is NO_QUEUE if the row names none.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -32,7 +36,7 @@ MAX_BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_REQUEST_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
 POLL_LIMIT: Final = 16
-"""A poll reads at most so many rows of a queue. If there are as many, a claim takes a larger batch."""
+"""A poll reads at most this many rows of a queue. If it finds that many, a claim takes a larger batch."""
 _MAX_POLLED_BYTES: Final = 16 * 1024
 """A larger request is only read by a claim."""
 
@@ -40,6 +44,7 @@ LOCKED_REASON: Final = (
     "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
     " transaction, and use READ COMMITTED"
 )
+"""The `reason` of a row that was claimed in place."""
 
 _IS_DUE: Final = (
     "due_at <= UTC_TIMESTAMP(6) AND operation_key IN ($sent) IS NOT TRUE"
@@ -66,14 +71,15 @@ _POLL: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= UTC_TIMESTAMP(6)),"
     f" EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_TASK_COLUMNS}"
 ) + "".join(
-    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
+    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS}"
+    " FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
     f" ORDER BY due_at, operation_key LIMIT {POLL_LIMIT})"
     for number, queue in enumerate(("$own", "''"))
 )
 
 POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
-"""One row with what `PollResult` knows of the whole table, and the first due rows, each with the number of its queue."""
+"""Read one summary row for `PollResult`, and the first due rows, each with the number of its queue."""
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
 _RECEIVER_QUEUES: Final = (
@@ -95,9 +101,11 @@ LOCK_BY_KEYS: Final = sql(
 
 
 class DueTask(NamedTuple):
-    """A row that is to be submitted.
+    """A row that is to be submitted, with the columns of `_TASK_COLUMNS`.
 
-    `old_since` is its `created_at` if it is older than a day, the least `retention_days`, and otherwise None.
+    `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
+    is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. `has_chosen_queue` says that a
+    relay has already recorded a queue for a row that names none.
     """
 
     key: str
@@ -136,10 +144,11 @@ class InPlaceClaim(NamedTuple):
 
 
 class PollResult(NamedTuple):
-    """The first due rows of a relay's queue and of NO_QUEUE, first those of the one that has waited longer.
+    """What a poll has found. `queues` has the first due rows by `queue_id`, the queue that has waited longer first.
 
-    `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of one is due. `leader` is
-    the session that has the relays' lock. Only for that one, `executed` has the GTIDs that the poll has seen.
+    `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of such a row is due.
+    `leader` is the MySQL session that holds the lock of the leader election. Only in the leader's poll, `executed` has
+    the GTIDs of the transactions that the poll has seen.
     """
 
     queues: dict[str, list[DueTask]]
@@ -157,7 +166,7 @@ class PollResult(NamedTuple):
 
     @property
     def is_complete(self) -> bool:
-        """Whether these are all due rows, and have their requests."""
+        """Whether the poll has read all due rows, each with its whole request."""
         queues = self.queues.values()
         return all(len(rows) < POLL_LIMIT and all(len(row.request) == row.size for row in rows) for rows in queues)
 
@@ -171,7 +180,11 @@ async def poll(
     leads: bool = False,
     with_receivers: bool = False,
 ) -> PollResult:
-    """Return what is due for the relay of a queue, except what it has `sent`. Only one that `leads` gets requests."""
+    """Return what is due for the relay of a queue, without locking anything.
+
+    `lock` is the name of the leader's lock. The rows with the keys in `sent` are skipped. Only a relay that `leads`
+    gets the requests.
+    """
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     found = await transaction.fetch(
         as_leader if leads else POLL,
@@ -194,7 +207,7 @@ def _parse_task(columns: Sequence[Any]) -> DueTask:
 
 
 def _or_null(keys: Sequence[str]) -> list[Any]:
-    """An IN list must not be empty."""
+    """Return the values for an IN list, which must not be empty."""
     return [*keys] or [None]
 
 
@@ -208,10 +221,10 @@ async def claim(
     in_place: InPlaceClaim | None = None,
     sent: Sequence[str] = (),
 ) -> list[DueTask]:
-    """Claim the rows that have been due longest, as many as fit into one request, except those that are `sent`.
+    """Claim the rows that have been due longest, as many as fit into one request, except those with keys in `sent`.
 
-    `relay_queue_id` is the relay's queue. With `record_queue`, rows that name no queue record `relay_queue_id` before they are sent, so that no
-    relay sends them to another queue later.
+    With `record_queue`, rows that name no queue record the relay's before they are sent, so that no relay sends them to
+    another queue later.
     """
     rows: list[DueTask] = []
     size = 0
@@ -245,9 +258,9 @@ async def record_outcomes(
     relay_queue_id: str,
     record_queue: bool = False,
 ) -> list[DueTask]:
-    """Record the outcomes. Return the rows that were passed over because somebody has locked them.
+    """Store the next state of each row. Return the rows that were skipped because somebody has locked them.
 
-    `relay_queue_id` is the relay's queue. With `record_queue`, the rows record it, as their claim would have.
+    With `record_queue`, the rows record the relay's queue, as their claim would have.
     """
     outcome_by_identity = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
@@ -259,7 +272,7 @@ async def record_outcomes(
         if (outcome := outcome_by_identity.get((key, sha256))) is None:
             continue  # it was discarded, and another task has taken its key
         if state == RowState.SUBMITTED:
-            continue  # by now, the row may name a person's retry of that task
+            continue  # by now, the row may name an operator's retry of that task
         if outcome.state is RowState.SUBMITTED:  # also after a discard, which has come too late
             submitted[key] = outcome.task_id
         elif state == RowState.WAITING:

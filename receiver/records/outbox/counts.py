@@ -1,4 +1,8 @@
-"""The queries that count the due tasks in one of Celery's queues, for any driver."""
+"""The SQL that counts the outbox's due tasks in one Celery queue, for Celery's question how long that queue is.
+
+The queries are plain text with `%(name)s` parameters, so that any driver can run them. `name_hex` is the name of the
+Celery queue in hexadecimal digits, and `queue_id` is the id of Orbit's queue.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final
@@ -7,7 +11,7 @@ from orbit.protocol.celery import PAYLOAD_VERSION
 from receiver.records.outbox.states import RowState
 
 _MAX_ROWS: Final = 10_000
-"""The count looks at so many rows of each state, as Orbit's does for each kind of task."""
+"""A count reads at most this many rows of each state, as Orbit's own count does for each kind of task."""
 
 _IS_DUE_IN_QUEUE: Final = (
     "IF(JSON_VALID(request), CAST(request->>'$.payload.queue' AS BINARY) = UNHEX(%(name_hex)s)"
@@ -20,6 +24,7 @@ NOT_RELAYED: Final = (
     f" ORDER BY due_at LIMIT {_MAX_ROWS}) AS oldest WHERE counts"
     " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
 )
+"""Count the tasks that are not submitted to Orbit yet, and were written at least `age_us` microseconds ago."""
 WITHOUT_RESULT: Final = (
     "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
     " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
@@ -28,3 +33,4 @@ WITHOUT_RESULT: Final = (
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
     f" ORDER BY due_at DESC LIMIT {_MAX_ROWS}) AS newest WHERE counts"
 )
+"""Count the tasks that were submitted, and for which no receiver in `names` has stored a result."""

@@ -1,12 +1,13 @@
-"""The text of a task's INSERT, which senders execute, and what it does if the outbox already has the key.
+"""The SQL text of a task's INSERT into the outbox, and what it does if the task's idempotency key exists already.
 
-The same task changes nothing. For another one, a NULL makes MySQL refuse the statement. A discarded row has given up
-its key, so the new task replaces it. What counts as the same task depends on who asks:
+If the existing row is the same task, nothing changes. If it is another task, the statement assigns NULL to a NOT NULL
+column, so MySQL refuses it. A discarded row has given up its key, so the new task replaces it. What counts as the same
+task depends on the sender:
 
-- For `outbox.task`, it is all of the content. A default timeout also equals that of `earlier_form`.
-- For an app, it is the name and the payload, because a release may change the options of a definition.
+- For `outbox.task`, it is all of the content. The default timeout also equals the form that earlier releases wrote.
+- For an App's task, it is the name and the payload, because a release may change the options of a definition.
 - For an encrypted task, it is the name and a digest of the payload, because no two ciphertexts are equal.
-- With a derived key, it is the name alone; see `receiver.outbox.keys`.
+- With a key that is derived from an event, it is the name alone; see `receiver.outbox.keys`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,13 +22,15 @@ It must be idempotent, because it is repeated after a lost connection.
 """
 
 DIGEST_LABEL: Final = "arguments_sha256"
-"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it.
-An encrypted one has a digest for each of its sender's keys there."""
+"""A task label with a digest of the arguments, by which the relay compares a payload that has parts which differ in
+every replay, such as a trace. For an encrypted task, it has one digest for each of the sender's encryption keys.
+"""
 DIGEST_LENGTH: Final = 16
 
 _IS_DISCARDED: Final = f"receiver_outbox.state = '{RowState.DISCARDED}'"
 _SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
-# No column has a digest of the payload alone. Only names stand before it in the request, and they have no quotes.
+# No column has a digest of the payload alone, so the SQL cuts it out of the stored request. The first match of
+# BEFORE_PAYLOAD is the right one, because only names precede it, and they contain no quotes.
 BEFORE_PAYLOAD, AFTER_PAYLOAD = b',"payload":', b',"recovery_safety":'
 _STORED_REQUEST: Final = "CAST(receiver_outbox.request AS BINARY)"
 _SAME_PAYLOAD: Final = (
@@ -40,7 +43,8 @@ UPSERT_PARAMETERS: Final = (*PAYLOAD_PARAMETERS, "digests_hex", "earlier_sha256"
 _BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
 # The stored task's first digest is that of the key which has encrypted it.
 _SAME_DIGEST: Final = (
-    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED_REQUEST}, LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
+    f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED_REQUEST},"
+    f" LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
     f" {_STORED_REQUEST}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
 )
 
@@ -54,6 +58,7 @@ _FEATURE_BY_TABLE: Final = {
 
 
 def _build_upsert(is_same_task: str) -> str:
+    """Return the ON DUPLICATE KEY UPDATE clause, given the SQL condition under which both rows are the same task."""
     # MySQL assigns from left to right, so `state` is last.
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
@@ -78,7 +83,7 @@ _INSERT: Final = (
 
 
 def upsert_for(row: Mapping[str, Any]) -> str:
-    """Return the clause that ends the INSERT of these values."""
+    """Return the ON DUPLICATE KEY UPDATE clause for this row. Its extra parameters tell how it is to be compared."""
     if "payload_bytes" in row:
         return _BY_PAYLOAD
     if "digests_hex" in row:
@@ -93,7 +98,7 @@ def insert_for(row: Mapping[str, Any]) -> str:
 
 
 def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
-    """Return the query for those keys that have a task. It has no parameters, whose style depends on the driver."""
+    """Return a query that finds which of these keys exist. It has no parameters, whose style depends on the driver."""
     key_literals = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
     in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
     return (

@@ -1,10 +1,10 @@
-"""The place of a new row in the relay's line, and how late a waiting row is. No I/O.
+"""Compute the order in which the relay sends the outbox's rows, and how late a waiting row is. No I/O.
 
-Relays of all releases send the rows in the order of `due_at`. A new row is due at once, and its `due_at` lies before
-its `created_at` by a head start:
+Relays of all releases send the rows in the order of `due_at`. A new row is due at once, so priority is expressed by
+backdating it: its `due_at` lies before its `created_at` by a *head start*. That is the sum of two parts:
 
-- An hour, less the task's delay. So a task stands where one without a delay would, had it been written when that delay
-  ends, and what is due goes before a backlog of reminders.
+- An hour, less the task's delay. A delayed task thus has the place of an undelayed one that is written when the delay
+  ends, and tasks that are due now go before a backlog of delayed ones, such as reminders.
 - A day for each step of priority, unless the task is delayed by an hour or more, and so has no reason to overtake.
 
 Rows of releases up to 0.6.0 only have the days.
@@ -40,10 +40,10 @@ def head_start_s(task: SubmitTask, now: datetime) -> int:
 
 
 def lateness(created_at: datetime, due_at: datetime, now: datetime, *, sent_at: datetime, lease_s: float) -> timedelta:
-    """Return for how long a waiting row should have been sent. `sent_at` is when a relay last submitted a row.
+    """Return by how much a waiting row is overdue, for monitoring. `sent_at` is when a relay last submitted any row.
 
-    This is the row's age, less the time for which it was meant to let others go first. That excuse only holds while
-    others do go, so that a relay that has stopped is noticed even if only reminders wait.
+    This is the row's age, less the time for which it was meant to let others go first. That time is only excused while
+    other rows are in fact being sent, so that a relay that has stopped is noticed even if only delayed tasks wait.
     """
     age, head_start = now - created_at, created_at - due_at
     excused = timedelta(0)

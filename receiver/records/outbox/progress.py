@@ -1,4 +1,8 @@
-"""How far the task with a key has come, from its row in the outbox to its stored result. No I/O."""
+"""The query for how far the task with a given key has come, from its row in the outbox to its stored result. No I/O.
+
+`task.result(key)` and Django's task results run it on the application's own connection. It joins the outbox with the
+task's *view* (its latest state, in `receiver_task_views`) and with the event that has set that state.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key
 
 
 def progress_query(*, with_request: bool = False) -> str:
-    """Return the query for the rows of `Progress`. It reads each table by its primary key."""
+    """Return the query whose rows are `Progress`. It reads each table by its primary key."""
     return (
         f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
         " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"
@@ -37,7 +41,7 @@ def progress_query(*, with_request: bool = False) -> str:
 
 def progress_parameters(name: str, handler: str, key: str) -> dict[str, str]:
     """Return the parameters of the query, for the receiver `name`."""
-    # No key is empty or has other characters, and the connection might refuse those.
+    # No stored key is empty or has non-ASCII characters, and the connection might refuse such characters.
     return {"name": name, "handler": handler, "key": key if key.isascii() else ""}
 
 
@@ -61,11 +65,11 @@ class Progress(NamedTuple):
 
     @property
     def is_set_aside(self) -> bool:
-        """Whether the task is not submitted unless a person decides so."""
+        """Whether the task is discarded or refused, and so is not submitted unless an operator decides so."""
         return self.state == RowState.DISCARDED or (self.state == RowState.REFUSED and not is_unchecked(self.reason))
 
 
 def furthest_progress(rows: Iterable[Sequence[Any]]) -> Progress | None:
-    """Return the row of the query that has come furthest."""
+    """Of the rows of one key, prefer one that was submitted, and then one that still can be. None without rows."""
     candidates = map(Progress._make, rows)
     return max(candidates, key=lambda progress: (progress.task_id is not None, not progress.is_set_aside), default=None)

@@ -1,7 +1,8 @@
-"""Delete finished rows of the outbox, without ever waiting for the application.
+"""Delete the finished rows of the outbox, for retention and `receiver prune`, without ever waiting for the application.
 
-The application locks the row of each known key that it submits, in any order. If we held one row and waited for
-another, MySQL could end the application's transaction as a deadlock. So a locked row is left for the next pass.
+When the application submits a key that exists, it locks that row, and it does so in any order. If pruning held one row
+and waited for another, MySQL could abort the application's transaction as a deadlock. So a locked row is left for the
+next pass.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -48,6 +49,7 @@ WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
 )
+"""Find the keys of old rows that are still not marked as submitted. Orbit must not forget these keys."""
 WITHOUT_SUCCESS: Final = sql(
     f"SELECT o.operation_key, o.request_bytes, o.state <> '{RowState.DISCARDED}'"
     " AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
@@ -55,11 +57,14 @@ WITHOUT_SUCCESS: Final = sql(
     " AND v.state = 'SUCCEEDED' AND v.updated_at < $begun) FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"
 )
-"""A task that succeeds during the search still counts, because the search may have passed the row of its next step."""
+"""Page through all rows, each with its size and with whether its task is neither discarded nor known to have succeeded.
+A task that succeeds after the search has `$begun` still counts as unsuccessful, because the search may already have
+passed the row of the task that follows it.
+"""
 
 
 class PrunableRow(NamedTuple):
-    """A row that was submitted or discarded, or that of a chord which is given up."""
+    """A row that was submitted or discarded, or the blocked row of a chord that is being given up."""
 
     key: str
     queue_id: str
@@ -69,14 +74,14 @@ class PrunableRow(NamedTuple):
 
 
 class SubmittedRows(NamedTuple):
-    """The rows of some tasks that we have locked, and the ids of the tasks whose rows somebody else has locked."""
+    """The rows that this transaction has `locked`, and the ids of the tasks whose rows are `busy` in another one."""
 
     locked: list[PrunableRow]
     busy: set[str]
 
 
 async def read_request_sizes(rows: RowReader, keys: Collection[str]) -> Counter[str]:
-    """Return the bytes of the requests with these keys. Raises NotCommitted. Safe to cancel."""
+    """Return the size in bytes of the requests with each of these keys. Raises NotCommitted. Safe to cancel."""
     sizes: Counter[str] = Counter()
     for key, size in await rows.fetch(SIZES, keys=list(keys)):
         sizes[key] += size

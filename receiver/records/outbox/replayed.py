@@ -1,14 +1,19 @@
-"""The tasks that a function derives again when its acknowledged result is replayed. No I/O.
+"""The texts in the outbox's column `reason` that mark the tasks which a replay has submitted again. No I/O.
 
-Such a function has run before, so Orbit should have these tasks. If it lacks one, the first call may have sent the same
-work under another key. So the row is written as `refused`, which the relays of all releases leave alone, and the replay
-compares it with Orbit. Its `reason` says how far that has come. Stored rows have these texts, so they may not change.
+A *replay*, as after a restore from a backup, calls the application's result function again for a result that was
+already acknowledged. That function has run before, so Orbit should already have the tasks that it submits. If Orbit
+lacks one, the first call may have sent the same work under another key, and sending it now would run it twice.
+
+So such a row is written as `refused`, which the relays of all releases leave alone, and the replay compares it with
+Orbit (`receiver.restore`). Its `reason` says how far that has come. Stored rows have these texts, so they may not
+change.
 """
 
 from typing import Final
 
 _REASON_PREFIX: Final = "made by the replay of task "
 UNCHECKED: Final = "it is not compared with Orbit yet"
+"""The end of the reason until the row is compared. If that does not find the task, one of the next two replaces it."""
 UNKNOWN_TO_ORBIT: Final = "Orbit does not know its key, but the same work may have run under another"
 NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
 
@@ -24,5 +29,5 @@ def is_unchecked(reason: str | None) -> bool:
 
 
 def is_held(reason: str | None) -> bool:
-    """Whether a replay has left a refused row to a person."""
+    """Whether a replay could not find a refused row in Orbit, and has left the decision to an operator."""
     return reason is not None and reason.startswith(_REASON_PREFIX) and not reason.endswith(UNCHECKED)

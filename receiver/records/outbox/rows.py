@@ -1,4 +1,9 @@
-"""The outbox for people: what waits and why, and their decisions about it."""
+"""Read and change the outbox for operators: which tasks are not submitted and why, and retry, discard or resubmit them.
+
+The commands, the dashboard, the monitor and pruning use `Outbox`. `receiver.records.outbox.states` explains the states
+and the column `due_at`. A *replay* delivers results again, as after a restore from a backup; see `replayed` and
+`changed_payloads` for what that can leave in the outbox.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -28,7 +33,7 @@ CALL_TIMEOUT_S: Final = 10.0
 MAX_ROWS: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
 MAX_NAMED: Final = 20
-"""A problem names at most this many tasks."""
+"""A report of a problem names at most this many tasks."""
 
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 ENTRY_COLUMNS: Final = ", ".join(
@@ -42,7 +47,8 @@ _SELECT_SAMPLE: Final = (
 )
 
 STATES_AND_QUEUES: Final = sql(
-    f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MAX_ROWS}"
+    "SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state,"
+    f" queue_id LIMIT {MAX_ROWS}"
 )
 SAMPLE: Final = sql(
     "SELECT created_at, due_at, reason FROM"
@@ -53,7 +59,7 @@ SAMPLE: Final = sql(
     )
     + f" ({_SELECT_SAMPLE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
-"""Enough rows of a state and queue to count them up to MOST, and to find the one that is latest.
+"""Read enough rows of a state and queue to count them up to MAX_ROWS, and to find the one that is most overdue.
 
 The index is ordered by `due_at`, which each step of priority moves a day back. So that row may be the first of any of
 these days. A row that has failed goes to the end of the order, so the last row is read too.
@@ -88,11 +94,11 @@ KEYS_WITHOUT_RESULT: Final = sql(
     f" WHERE o.state = '{RowState.SUBMITTED}' AND o.queue_id = $of_queue AND o.due_at >= $since"
     " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND v.task_id IS NULL"
 )
-"""One value costs the driver far less than a row for each key. The keys come in the order of the index."""
+"""Read the keys as one text, which costs the driver far less than a row for each. They come in the index's order."""
 
 
 class OutboxEntry(NamedTuple):
-    """A row without its request."""
+    """A row of the outbox, without its request."""
 
     key: str
     state: str
@@ -121,20 +127,20 @@ def _decode_texts(columns: Sequence[Any]) -> list[Any]:
 
 
 class TaskList(NamedTuple):
-    """The keys of some tasks, and a description of the first few."""
+    """The keys of some tasks. `named` describes the first few for a message, each with its handler."""
 
     keys: tuple[str, ...] = ()
     named: tuple[str, ...] = ()
 
 
 class OutboxSummary(NamedTuple):
-    """The numbers of waiting and refused rows of the outbox.
+    """The numbers of waiting and refused rows of the outbox, and what is known about the causes.
 
-    `behind_s` is the greatest `lateness` of a waiting row, and `reason` why one of them was not submitted.
-    `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
-
-    Of the refused rows, a replay has left those in `held` to a person, and has yet to compare `unchecked` ones with
-    Orbit. `changed` are this queue's tasks that had other arguments in a replay.
+    - `behind_s` is the greatest `lateness` of a waiting row, and `reason` says why one of them was not submitted.
+    - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
+    - `held` are the refused rows that a replay has left to an operator.
+    - `unchecked` counts the refused rows that a replay has yet to compare with Orbit.
+    - `changed` are this queue's tasks that had other arguments in a replay.
     """
 
     waiting: int = 0
@@ -178,7 +184,7 @@ class Outbox:
         return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
 
     async def summary(self) -> OutboxSummary | None:
-        """Return what is not submitted, or None if nobody uses the outbox."""
+        """Summarise the rows that are not submitted. Return None if nobody uses the outbox."""
         groups, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
         if not groups and not changed_keys:
             return None
@@ -268,7 +274,10 @@ class Outbox:
         return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **position)]
 
     async def retry(self, entries: Sequence[OutboxEntry], *, to_this_queue: bool = False) -> int:
-        """Make rows due. Return their number."""
+        """Make refused or waiting rows due now. Return their number.
+
+        With `to_this_queue`, those that name no queue are assigned to this receiver's.
+        """
         return await self._update(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
 
     async def discard(self, entries: Sequence[OutboxEntry]) -> int:
@@ -290,7 +299,7 @@ class Outbox:
             yield entries
 
     async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
-        """Return about `most` of the rows of `unanswered`, at equal distances. `since` is from `start_of_latest`."""
+        """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`."""
         parameters: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         sample = []
         for row_queue_id in (self._queue_id, NO_QUEUE):
@@ -313,6 +322,7 @@ class Outbox:
         return max(filter(None, times), default=None)
 
     async def _nth_latest_submission(self, queue_id: str, skipped: int) -> datetime | None:
+        """Return when the latest row was submitted, after skipping `skipped` rows, or None if there are too few."""
         state = RowState.SUBMITTED.value
         rows = await self._rows.fetch_if_migrated(NTH_LATEST_DUE_AT, state=state, queue_id=queue_id, count=skipped)
         return valid_time(rows[0][0]) if rows else None
@@ -355,6 +365,7 @@ class Outbox:
         return [_decode_texts(row) for row in await self._rows.fetch(statement, **parameters)]
 
     async def _update(self, statement: Statement, entries: Sequence[OutboxEntry], **extra_parameters: Parameter) -> int:
+        """Run an UPDATE for these rows, in one transaction for each `queue_id`. Return the number of changed rows."""
         count = 0
         for queue_id in {entry.queue_id for entry in entries}:
             values = {

@@ -1,4 +1,8 @@
-"""The INSERT of `inserts` in SQLAlchemy Core, for applications that execute it with a session or a connection."""
+"""A task's INSERT into the outbox as a SQLAlchemy Core statement, for applications with a session or a connection.
+
+It does the same as the SQL text in `inserts`. It is built so that SQLAlchemy compiles it once, and takes it from its
+cache for each further task.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +36,8 @@ if TYPE_CHECKING:
 class TaskInsert(Insert):
     """The INSERT of a task, which has the task's `key`.
 
-    It ends with a text in the place of ON DUPLICATE KEY UPDATE. With SQLAlchemy's own clause for that, version 2.0
-    would compile the statement again for each task.
+    Its ON DUPLICATE KEY UPDATE is plain text. With SQLAlchemy's own clause for that, version 2.0 would compile the
+    statement again for each task.
     """
 
     inherit_cache = True
@@ -53,7 +57,7 @@ class _Hex(TypeDecorator[str]):
 
 
 class _SecondsAgo(TypeDecorator[int]):
-    """A time, given as the seconds before the database's clock. It is a type for the same reason."""
+    """A time, given as the seconds before the database's clock. It is a type for the same reason as `_Hex`."""
 
     impl = Integer
     cache_ok = True
@@ -72,7 +76,10 @@ _BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
 
 
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
-    """Return the INSERT, and remove what is no column from `row`. SQLAlchemy calls `request_hex` when it executes."""
+    """Return the INSERT for a row of `build_row`, and remove the entries that are not columns from `row`.
+
+    SQLAlchemy calls `request_hex` for the request when it executes the statement.
+    """
     upsert = _cached_clause(upsert_for(row))
     upsert_values = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
     if used_values := {name: value for name, value in upsert_values.items() if f":{name}" in upsert.text}:
@@ -92,5 +99,5 @@ def _cached_clause(text: str) -> TextClause:
 
 
 def to_named_style(text: str) -> str:
-    """Write the driver's parameters as SQLAlchemy's."""
+    """Replace each `%(name)s` parameter of a driver with SQLAlchemy's `:name`."""
     return re.sub(r"%\((\w+)\)s", r":\1", text)

@@ -1,20 +1,22 @@
 """The states of a row of `receiver_outbox`, and how its other columns are encoded. No I/O.
 
-Stored rows have these forms, so they may only grow. `due_at` orders the index `by_state`, and its meaning depends on
-the row:
+Each row is a task that the application has committed, and that the *relay* submits to Orbit. Rows of earlier releases
+have these formats, so they may only be extended. `due_at` orders the index `by_state`, and its meaning depends on the
+row:
 
 | row                           | `due_at`                                                               |
 |-------------------------------|------------------------------------------------------------------------|
-| waiting, new or released      | its place in the line: `created_at` less a head start; see `order`     |
-| waiting, claimed              | the end of the claim, LEASE_S after its start                          |
-| waiting again                 | the time of the failed try or the command, which is the line's end     |
+| waiting, new or released      | its place in the order: `created_at` less a head start; see `order`    |
+| waiting, claimed by a relay   | the end of the claim, LEASE_S after its start                          |
+| waiting again                 | the time of the failed try or the command, so that it goes last        |
 | blocked by the option `after` | its next check, at most CHECK_LONGEST_S ahead                          |
-| blocked, a chord's callback   | NEVER_S ahead, because the members report themselves                   |
+| blocked, a chord's callback   | NEVER_S ahead, because the chord's tasks release it as they finish     |
 | submitted, refused, discarded | when it got this state; a row that a replay sets aside keeps its place |
 
-`request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new blocked row,
-the keys of `after` follow, until a receiver moves them into a join. That is because an application executes one
-statement for a task, and one statement writes one table.
+The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
+blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
+`receiver.records.joins`. That is because an application executes one statement for a task, and one statement can only
+write one table.
 """
 
 from datetime import datetime
@@ -46,7 +48,7 @@ CHECK_SHORTEST_S: Final = 1
 CHECK_LONGEST_S: Final = 600
 """The limits of the time between two checks of one blocked row."""
 NEVER_S: Final = 50 * 365 * 24 * 3600
-"""So far ahead is a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
+"""The distance of a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
 CHORDS_AHEAD_S: Final = NEVER_S // 2
 """Only the blocked row of a chord is due later than this."""
 
@@ -60,7 +62,8 @@ _KEYS_BOUNDARY: Final = b'}{"keys":['
 """Where a request ends and its keys begin. No valid JSON contains this."""
 
 HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
-"""No statement could name a key with half of a surrogate pair, so its row is left as it is."""
+"""An SQL condition that skips a key with half of a surrogate pair. No statement could name that key to update its row.
+"""
 
 
 def without_keys(column: bytes) -> bytes:

@@ -1,15 +1,18 @@
-"""Which task a key stands for after a person has repaired it. No I/O.
+"""Constants that link an idempotency key to the new task that an operator's repair has made for it. No I/O.
 
-A person's retry has the key of its task. A result that is resubmitted sends its work under a new key, so the old one
-goes along in a label. In both cases, the key's row comes to name the successor, for `task.result` and for joins.
+An operator can repair a task in two ways. A retry makes a new task with the same key. `receiver quarantine resubmit`
+sends the work of a refused result as a new task under a new key, so the old key goes along in a label. In both cases,
+the old key's row in the outbox then gets the id of the new task, its *successor*. So `task.result`, and tasks that wait
+for the key, see the successor's outcome.
 
-The `reason` of a submitted row says why its task's view is not its end. Stored rows have these texts, so they may not
-change.
+The other constants are values of the column `reason` of a submitted row. Each says why the stored state of the row's
+task is not its real outcome. Stored rows have these texts, so they may not change.
 """
 
 from typing import Final
 
 RESUBMITTED_KEY_LABEL: Final = "resubmitted_key"
+"""The label of a resubmitted task that has the key of the original one."""
 
 RESUBMITTED: Final = "its result was resubmitted as an ordinary task, which has not ended yet"
 UNFOLLOWED: Final = "its result was resubmitted as an ordinary task, whose labels had no room for this key"

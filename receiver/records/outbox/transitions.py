@@ -1,7 +1,10 @@
-"""Every statement that writes `receiver_outbox`, apart from the INSERT of senders and the clean-up of tests.
+"""Every SQL statement that changes `receiver_outbox`, the table of the tasks that the application has committed.
 
-Those two are in `inserts` and in `receiver.records.testing`.
-The package's docstring has the table of transitions, and names who makes each.
+The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.records.testing`). The
+package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
+
+The *relay* is the loop that submits waiting rows to Orbit. A *blocked* row waits for other tasks, which its *join*
+counts, and a periodic *check* releases it. A *replay* delivers results again, as after a restore from a backup.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -17,10 +20,11 @@ RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
 """A row that is longer than its request has taken the key of a discarded one, and its own join is not made yet."""
 
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
+"""A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
 
-# The relay records Orbit's answer. These two test no state: `claims.settle` locks and reads the rows first. A replay
-# (`restore.derived_tasks`) and an application's tests (`testing.tasks`) also use MARK_SUBMITTED, without that lock.
+# The relay records Orbit's answer. These two test no state: `claims.record_outcomes` locks and reads the rows first.
+# A replay (`restore.derived_tasks`) and an application's tests (`testing.tasks`) use MARK_SUBMITTED without that lock.
 MARK_SUBMITTED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
     f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
@@ -40,7 +44,7 @@ RETRY: Final = sql(
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
 )
 """Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
-age after a person has decided to retry it. IGNORE lets a waiting row keep an impossible date."""
+age after an operator has retried it. IGNORE lets a waiting row keep an impossible date."""
 DISCARD: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.DISCARDED}'"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
@@ -54,7 +58,7 @@ RESUBMIT: Final = sql(
     f" {WHERE_KEYS} AND state = '{RowState.SUBMITTED}'"
 )
 
-# A stored result, a check or a replay moves a flow on.
+# A stored result, a check or a replay continues a workflow: a Celery chain or chord, or tasks with `after`.
 
 WRITE_STEPS: Final = RepeatedRow(
     sql(
@@ -64,13 +68,15 @@ WRITE_STEPS: Final = RepeatedRow(
         " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
     )
 )
-"""The first task with a key counts, as for every derived key. An old end keeps its age, so that the relay asks a person
-if Orbit's retention may have removed the step that a replay writes again."""
+"""Insert the tasks that follow from a stored result, such as the next step of a chain. The first task with a key
+counts, as for every derived key. The steps of an old result get its time `$at` as their `created_at`. So if Orbit's
+retention may have removed a step that a replay writes again, the relay leaves it to an operator.
+"""
 RELEASE: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = $state, reason = $reason,"
     f" created_at = UTC_TIMESTAMP(6), due_at = {_PLACE_IN_LINE} {RELEASABLE_ROW}"
 )
-"""`$state` is WAITING, or REFUSED if a replay must first compare the task with Orbit."""
+"""Unblock a row. `$state` is WAITING, or REFUSED if a replay must first compare the task with Orbit."""
 SEND_COPY: Final = sql(
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, created_at, due_at) SELECT * FROM (SELECT $copy AS copy_key, queue_id, handler, request, request_bytes,"
@@ -78,6 +84,7 @@ SEND_COPY: Final = sql(
     f" {_PLACE_IN_LINE} AS copy_due_at FROM receiver_outbox {RELEASABLE_ROW}) AS copied"
     " ON DUPLICATE KEY UPDATE operation_key = $copy"
 )
+"""Send a copy of a chord's blocked row under the key `$copy`, to report a failure. The original stays blocked."""
 REFUSE_BLOCKED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.REFUSED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW}"
@@ -86,6 +93,7 @@ DISCARD_SUPERSEDED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
 )
+"""Discard the blocked row of a chord that a replay has written a second time."""
 POINT_TO_TASK_TEXT: Final = (
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET task_id = %(task_id)s, reason = %(reason)s,"
     f" due_at = IF(state = '{RowState.WAITING}', UTC_TIMESTAMP(6), due_at), state = '{RowState.SUBMITTED}',"
@@ -96,8 +104,10 @@ POINT_TO_TASK_TEXT: Final = (
     " AND (%(is_final)s OR task_id IS NULL OR LEFT(task_id, 12) <= LEFT(%(task_id)s, 12))"
 )
 POINT_TO_TASK: Final = pyformat_sql(POINT_TO_TASK_TEXT)
-"""Let a key's row name a task. Only a success `is_final`. Anything else leaves a newer task in its place, because a
-replay has any order; an id begins with its time."""
+"""Give a key's row the id of the task that now stands for it; see `successors`. Only a success `is_final`. Any other
+outcome does not replace a newer task, because a replay delivers results in any order. A task id begins with its
+creation time, so the ids can be compared.
+"""
 
 # Pruning removes a row that it has locked.
 
@@ -119,6 +129,7 @@ LEAVE_TO_OPERATOR: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = REPLACE(reason, $unchecked, $why)"
     f" {WHERE_KEYS} AND state = '{RowState.REFUSED}'"
 )
+"""Replace the reason of a row that a replay could not find in Orbit; see `replayed`."""
 NOTE_RESULT_DISCARDED: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason WHERE operation_key = $key"
     f" AND queue_id IN ($queue_id, '') AND state = '{RowState.SUBMITTED}' AND task_id = $task_id"
@@ -126,12 +137,13 @@ NOTE_RESULT_DISCARDED: Final = sql(
 REMOVE_AFTER_KEYS: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}"
 )
+"""Cut the awaited keys off the request, once the row's join has them."""
 POSTPONE_CHECK: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = ADDDATE(UTC_TIMESTAMP(6),"
     f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"
     f" COALESCE(TIMESTAMPDIFF(SECOND, created_at, UTC_TIMESTAMP(6)), 0))) SECOND) {WHERE_KEYS}"
 )
-"""The pause is the row's age, within limits. IGNORE and COALESCE are for a row with an impossible date."""
+"""The next check comes after the row's age, within limits. IGNORE and COALESCE are for a row with an invalid date."""
 CHECK_NOW: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
     f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"

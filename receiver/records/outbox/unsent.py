@@ -1,4 +1,11 @@
-"""The tasks in the outbox, with what their requests say of them."""
+"""Read rows of the outbox together with details from their requests, for the task lists of the dashboard and commands.
+
+Orbit does not know a task until the relay has submitted it. So the lists take such tasks from here, with their labels,
+start times and Celery calls. `receiver.records.outbox.rows` reads the same rows without their requests.
+
+In the SQL, `$queue_id` is the receiver's queue, and `$of_queue` a value of the column, which is empty if the row names
+no queue.
+"""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -24,7 +31,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall
 
 MAX_ROWS_SEARCHED: Final = 1000
-"""Celery's ids have no index here, so they are only searched among so many of the newest rows."""
+"""Celery's task ids have no index here, so a search only reads this many of the newest rows."""
 _SMALL_REQUEST_BYTES: Final = 8192
 
 # Of a large request, the arguments are left out.
@@ -48,7 +55,8 @@ PAGE: Final = sql(
     " ORDER BY due_at DESC, operation_key DESC"
 )
 NEXT_TO_SEND: Final = sql(
-    f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE} ORDER BY due_at LIMIT {MAX_ROWS_SEARCHED}) AS oldest {_JOIN_FULL_ROWS}"
+    f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
+    f" ORDER BY due_at LIMIT {MAX_ROWS_SEARCHED}) AS oldest {_JOIN_FULL_ROWS}"
     f" WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} LIMIT $most"
 )
 BY_KEYS: Final = sql(
@@ -56,14 +64,15 @@ BY_KEYS: Final = sql(
     f" WHERE operation_key IN ($keys) AND {_IS_FOR_QUEUE}"
 )
 KEYS_CONTAINING_TEXT: Final = sql(
-    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE} ORDER BY due_at DESC LIMIT {MAX_ROWS_SEARCHED})"
+    f"SELECT /*+ MAX_EXECUTION_TIME(2000) */ operation_key FROM ({_BY_STATE}"
+    f" ORDER BY due_at DESC LIMIT {MAX_ROWS_SEARCHED})"
     f" AS newest {_JOIN_FULL_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
     " ORDER BY due_at DESC LIMIT 20"
 )
 
 
 class _Request(msgspec.Struct):
-    """Each member has a default, because somebody may have damaged the row."""
+    """The fields of a request that the lists show. Each has a default, because somebody may have damaged the row."""
 
     handler_version: str = ""
     payload_version: str = ""
@@ -74,7 +83,7 @@ class _Request(msgspec.Struct):
 
 
 class UnsentTask(NamedTuple):
-    """A row of the outbox. `due_at` is when its task may start."""
+    """A row of the outbox. `due_at` is when its task may start, and `call` is only set for a Celery task."""
 
     entry: OutboxEntry
     handler_version: str
@@ -85,7 +94,10 @@ class UnsentTask(NamedTuple):
 
     @property
     def is_machinery(self) -> bool:
-        """Whether it only tells Celery of another task's end. One that waits for a chord stands for its callback."""
+        """Whether it is an internal task that only reports another task's outcome to Celery.
+
+        A blocked one does not count, because it stands for the callback of a chord, which users want to see.
+        """
         return self.entry.handler in ANNOUNCEMENTS and self.entry.state in {RowState.WAITING, RowState.SUBMITTED}
 
 
@@ -100,12 +112,12 @@ class UnsentTasks:
     async def page(
         self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int
     ) -> list[UnsentTask]:
-        """Return the rows that follow a `due_at` and a key, backwards. Roughly, the newest are first."""
+        """Return up to `most` rows, roughly newest first. `after` is the `due_at` and key of the previous row."""
         at, key = after or (None, "")
         return await self._read(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
 
     async def next_to_send(self, of_queue: str, most: int) -> list[UnsentTask]:
-        """Return the first rows in the line of those that wait."""
+        """Return the waiting rows that the relay will send next, without internal tasks."""
         return await self._read(NEXT_TO_SEND, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
     async def find_by_keys(self, keys: Sequence[str]) -> list[UnsentTask]:
@@ -113,7 +125,7 @@ class UnsentTasks:
         return await self._read(BY_KEYS, keys=list(keys))
 
     async def with_celery_id(self, celery_id: str) -> UnsentTask | None:
-        """Return a row that waits, or was refused or given up, and whose task has this id."""
+        """Return the waiting, refused or discarded row of the Celery task with this id, or None."""
         label_json = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:
