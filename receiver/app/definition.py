@@ -179,11 +179,8 @@ class App(Router, WorkerRunner):
         other tasks share one order, because their `queue_name` only picks workers.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
-        return (
-            self._queue_by_capability.get(capability)
-            if has_body or capability.payload_version == exactly_once.CELERY
-            else None
-        )
+        takes_turns = has_body or capability.payload_version == exactly_once.CELERY
+        return self._queue_by_capability.get(capability) if takes_turns else None
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -283,7 +280,7 @@ class App(Router, WorkerRunner):
         if has_outcome(event):
             return self._function_for_outcome(event)
         if (versions := exactly_once.handed_back_versions(event)) is None:
-            is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
+            is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None  # by an operator, not by a worker
             resolution = self._resolution_functions.get(event.handler or "") if is_resolved else None
             return resolution or self.own_function_for(event)
         if (body := self._bodies.get((event.handler, versions))) is None and not self._ignores(event):
@@ -307,9 +304,8 @@ class App(Router, WorkerRunner):
         if name in self._celery_names:
             return False
         functions = self._routes.get(name, self._routes.get(OTHER_TYPES, {})).values()
-        return any(function is not None for function in functions) or any(
-            name == task_name for task_name, _ in self._bodies
-        )
+        has_result_function = any(function is not None for function in functions)
+        return has_result_function or any(name == task_name for task_name, _ in self._bodies)
 
     def _function_for_outcome(self, event: Event) -> UserFunction | None:
         """Return the function for a result that carries an outcome, or None if a successor continues the task.

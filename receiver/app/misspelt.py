@@ -42,10 +42,12 @@ def _misspelt_settings(
         if (intended := similar_setting(name)) is None:
             continue
         # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
-        is_passed_on = intended in settings and (
-            settings[intended] or name not in project_settings or not settings[name]
-        )
-        if not is_passed_on:
+        # So if both names are set, only warn if ours is empty although the project's similar setting has a value.
+        if intended in settings:
+            is_mistake = not settings[intended] and name in project_settings and bool(settings[name])
+        else:
+            is_mistake = True
+        if is_mistake:
             yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {intended}?")
 
 

@@ -149,11 +149,10 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
         annotations.append(_get_type_hint(on_success, name, inspect.Parameter.empty))
     with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
         annotations.append(awaited(_get_type_hint(task_function, "return", inspect.Parameter.empty)))
-    declared = [
-        annotation
-        for index, annotation in enumerate(annotations)
-        if annotation not in (inspect.Parameter.empty, *annotations[:index])
-    ]
+    declared: list[Any] = []  # not a set, because an annotation need not be hashable
+    for annotation in annotations:
+        if annotation is not inspect.Parameter.empty and annotation not in declared:
+            declared.append(annotation)
     # Results are really decoded with `exact`, which turns an untyped float into a Decimal. That is no change, and it is
     # slow to compare. So this check only uses it if the type names Decimal, where a union may choose another class.
     return [

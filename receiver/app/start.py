@@ -45,12 +45,13 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
         granted = await _read_permissions(client)
         can_look_up = not settings.subscription_id and Permission.EVENTS_READ in granted
         needs_subscription = can_look_up and not (await client.list_subscriptions()).subscriptions
-    needed = [
-        *_REQUIRED_PERMISSIONS,
-        *([Permission.EVENTS_MANAGE] if needs_subscription else []),
-        *(permission for extension in EXTENSIONS for permission in extension.permissions(app)),
-        *([Permission.SCHEDULES_MANAGE] if any(task.schedule for task in app.tasks) else []),
-    ]
+    needed: list[Permission] = list(_REQUIRED_PERMISSIONS)
+    if needs_subscription:
+        needed.append(Permission.EVENTS_MANAGE)
+    for extension in EXTENSIONS:
+        needed += extension.permissions(app)
+    if any(task.schedule for task in app.tasks):
+        needed.append(Permission.SCHEDULES_MANAGE)
     if missing := [with_option(permission) for permission in needed if permission not in granted]:
         raise InvalidConfiguration(
             f"the credential lacks {', '.join(missing)}; make a new one with `orbit-admin credentials create`, and add"

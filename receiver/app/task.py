@@ -146,10 +146,10 @@ class Task(Generic[T, R, F]):
 
     def _build_handler_and_body(self, base_handler: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
-            return exactly_once.make_worker_handler(base_handler), exactly_once.as_result_function(
-                self._function, base_handler
-            )
-        return with_retry_on(with_result_check(base_handler, cache(self._result_readers)), self._retry_on), None
+            handler = exactly_once.make_worker_handler(base_handler)
+            return handler, exactly_once.as_result_function(self._function, base_handler)
+        handler = with_result_check(base_handler, cache(self._result_readers))
+        return with_retry_on(handler, self._retry_on), None
 
     def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.

@@ -60,7 +60,8 @@ class OwnConnections(ABC):
         """Commit the statements `before`, and a task's row if there is one. After an error, they may have committed."""
 
         def write(connection: Any, _is_new: bool) -> None:
-            if len(before) + (row is not None) <= 1:
+            statement_count = len(before) + (0 if row is None else 1)
+            if statement_count <= 1:  # autocommit makes a single statement atomic
                 self._insert(row, connection, before)
                 return
             with connection.cursor() as cursor:  # after an error, `_borrow` rolls back by closing the connection

@@ -129,8 +129,9 @@ class Leadership:
         is_new_leader = self.session_id is None  # the previous leader may have left rows
         if is_new_leader or not self.watch.is_watching:
             can_start_task = self._can_start_task()
+            wait_s = WAIT_TIMEOUT_S if can_start_task else 0
             self.session_id = await lane.read(
-                lambda tx: self._acquire_lock(tx, WAIT_TIMEOUT_S * can_start_task),
+                lambda tx: self._acquire_lock(tx, wait_s),
                 budget_s=WAIT_TIMEOUT_S + CALL_TIMEOUT_S,
             )
             if self.session_id is None:

@@ -128,7 +128,9 @@ class Relay:
                 while True:
                     await self._step()
             finally:
-                running = [*self._send_tasks, *filter(None, [self._check_task])]
+                running = list(self._send_tasks)
+                if self._check_task is not None:
+                    running.append(self._check_task)
                 for task in running:
                     task.cancel()
                 await asyncio.gather(*running, return_exceptions=True)
@@ -221,10 +223,9 @@ class Relay:
 
     def _get_status(self, polled: PollResult) -> RelayStatus:
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
+        are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
-            can_hand_over=polled.is_complete
-            and self._sender.are_for_other_workers(rows, self._worker)
-            and self.leadership.can_resign_now,
+            can_hand_over=are_all_for_others and self.leadership.can_resign_now,
             can_start_task=self._can_start_task(),
             max_unclaimed=min(self._batch_size, self._unclaimed.free_capacity) if self._can_record else 0,
             has_own_work=self._was_batch_full or self.poll_timer.has_just_written,
@@ -376,9 +377,10 @@ class Relay:
         if counts[RowState.SUBMITTED]:
             _log.info("tasks submitted", count=counts[RowState.SUBMITTED])
         changed_payloads.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
-        for row, outcome in outcomes.items() if counts[RowState.REFUSED] else ():
-            if outcome.state is RowState.REFUSED:
-                _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")
+        if counts[RowState.REFUSED]:
+            for row, outcome in outcomes.items():
+                if outcome.state is RowState.REFUSED:
+                    _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")
         self._log_wait_reason(
             next((outcome.reason for outcome in outcomes.values() if outcome.state is RowState.WAITING), None)
         )

@@ -107,9 +107,8 @@ def build_row(
         request = convert(text, SubmitTask)
         submission.check(request, document["payload"], _LIMITS)
         if refusal := submission.refusal_if_new(request):
-            raise (
-                limit_refused(_OPTION_BY_TIME_LIMIT[refusal.path]) if refusal.path in _OPTION_BY_TIME_LIMIT else refusal
-            )
+            option = _OPTION_BY_TIME_LIMIT.get(refusal.path)
+            raise refusal if option is None else limit_refused(option)
     except InvalidJSON as error:
         raise InvalidRequest(f"payload: {error.reason}") from None
     except InvalidValue as error:

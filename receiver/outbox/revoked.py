@@ -113,7 +113,8 @@ class RevocationReader:
         matching = [revocation for target, revocation in stored if target in lookup.targets]
         if not matching:
             return None
-        sent_at = min(filter(None, (await find_written_at(self._rows, lookup.key), lookup.sent_by)), default=None)
+        written_at = await find_written_at(self._rows, lookup.key)
+        sent_at = min((time for time in (written_at, lookup.sent_by) if time), default=None)
         applicable = [revocation for revocation in matching if revocation.covers(sent_at, lookup.reach_s)]
         return max(
             applicable,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
@@ -32,10 +32,18 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.records.outbox.claims import DueTask
 
-    _Tasks = dict[DueTask, tuple[str, SubmitTask, TraceContext | None]]
+    _Tasks: TypeAlias = dict[DueTask, "_Submission"]
 
 OFFER_TIMEOUT_S: Final = 1.0
 """After this long, an offered task is also submitted by HTTP, because a task can block the worker's event loop."""
+
+
+class _Submission(NamedTuple):
+    """A decoded row, in the order of fields that `OrbitClient.submit_many` takes."""
+
+    key: str
+    task: SubmitTask
+    trace: TraceContext | None
 
 
 class OwnWorker(Protocol):
@@ -86,24 +94,20 @@ class Sender:
         try:
             removed_until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
-            return outcomes | dict.fromkeys(
-                rows, classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
-            )
+            try_later = classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
+            return outcomes | dict.fromkeys(rows, try_later)
         tasks: _Tasks = {}
         for row in rows:
-            if (
-                removed_until
-                and row.old_since
-                and row.old_since.replace(tzinfo=UTC) <= parse_time(removed_until, "removed_until")
-            ):
+            if _is_older_than_retention(row, removed_until):
                 outcomes[row] = OLDER_THAN_RETENTION
                 continue
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
-                tasks[row] = row.key, decode_request(row.request, self._queue_id), trace
+                tasks[row] = _Submission(row.key, decode_request(row.request, self._queue_id), trace)
             except (InvalidJSON, msgspec.MsgspecError):
                 outcomes[row] = DAMAGED
-        # If some have to wait anyway, one request keeps their order, and all workers share them.
+        # If the worker cannot start them all, some wait anyway. One HTTP request then keeps their order, and lets
+        # all workers share them.
         if worker is not None and 0 < len(tasks) <= worker.free:
             outcomes |= await self._submit_through_worker(worker, tasks)
         if remaining := {row: task for row, task in tasks.items() if row not in outcomes}:
@@ -126,10 +130,19 @@ class Sender:
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
-            digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
+            task = tasks[row].task
+            digest = (task.labels or {}).get(DIGEST_LABEL)
             outcomes[row] = classify_answer(
                 result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
             )
-            if digest is None and tasks[row][1].handler == DJANGO_TASK:  # Orbit has also compared the payload's times
+            if digest is None and task.handler == DJANGO_TASK:
+                # Orbit has also compared the times in the payload, and these always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
+
+
+def _is_older_than_retention(row: DueTask, removed_until: str | None) -> bool:
+    """Whether Orbit may have run this task and already forgotten its key."""
+    if not removed_until or not row.old_since:
+        return False
+    return row.old_since.replace(tzinfo=UTC) <= parse_time(removed_until, "removed_until")

@@ -91,13 +91,13 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
         for check in BEFORE_SUBMIT_CHECKS:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
-    awaited = after.required_keys(row), row["queue_id"]
+    awaited_keys = after.required_keys(row)
     guard = _ExecutionGuard(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST_GUARD.set(weakref.ref(guard))
     if call is not None:
         call.end_callbacks.append(partial(guard.fail_call_if_unexecuted, call))
     insert = build_core_insert(row, guard.provide_request_hex)
-    insert.key, insert.awaited = row["operation_key"], awaited
+    insert.key, insert.awaited_keys, insert.queue_id = row["operation_key"], awaited_keys, row["queue_id"]
     return insert
 
 
@@ -179,9 +179,9 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 @event.listens_for(Engine, "do_execute")
 def _require_awaited_keys(cursor: Any, _text: str, _values: object, context: Any) -> None:
     """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
-    if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited[0]:
-        cursor.execute(query_for_keys(*insert.awaited))
-        after.check_keys_exist(insert.awaited[0], cursor.fetchall())
+    if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited_keys:
+        cursor.execute(query_for_keys(insert.awaited_keys, insert.queue_id))
+        after.check_keys_exist(insert.awaited_keys, cursor.fetchall())
 
 
 def _fall_back_to_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:

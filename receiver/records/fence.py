@@ -100,4 +100,7 @@ def server_run_id(server: str, number: int) -> str:
 async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
     """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
     rows = await if_migrated(RowReader(lane, scope, CALL_TIMEOUT_S).fetch(READ))
-    return None if rows is None else bool(rows[0][3])
+    if rows is None:
+        return None
+    _server, _number, _raised_at, paused = rows[0]
+    return bool(paused)

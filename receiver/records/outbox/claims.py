@@ -67,16 +67,24 @@ _TASK_COLUMNS: Final = (
 """The columns of `DueTask`."""
 _NO_TASK_COLUMNS: Final = ", ".join(["NULL"] * 9)
 
-_POLL: Final = (
+
+def _union_due_rows(queue_number: int, queue_sql: str) -> str:
+    """Return the part of a poll that reads the first due rows with one value of `queue_id`."""
+    return (
+        f" UNION ALL (SELECT {queue_number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS}"
+        " FROM receiver_outbox FORCE INDEX (by_state)"
+        f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue_sql} AND {_IS_DUE}"
+        f" ORDER BY due_at, operation_key LIMIT {POLL_LIMIT})"
+    )
+
+
+# A poll is a single query, whose rows have three parts: a queue number, the columns of `_PollSummary`, and those of
+# `DueTask`. The summary row has only the second part. A due row has the first and the third.
+_SUMMARY_COLUMNS: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= UTC_TIMESTAMP(6)),"
-    f" EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= ADDDATE(UTC_TIMESTAMP(6), 1)), {_NO_TASK_COLUMNS}"
-) + "".join(
-    f" UNION ALL (SELECT {number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS}"
-    " FROM receiver_outbox FORCE INDEX (by_state)"
-    f" WHERE state = '{RowState.WAITING}' AND queue_id = {queue} AND {_IS_DUE}"
-    f" ORDER BY due_at, operation_key LIMIT {POLL_LIMIT})"
-    for number, queue in enumerate(("$own", "''"))
+    f" EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= ADDDATE(UTC_TIMESTAMP(6), 1))"
 )
+_POLL: Final = f"{_SUMMARY_COLUMNS}, {_NO_TASK_COLUMNS}" + _union_due_rows(0, "$own") + _union_due_rows(1, "''")
 
 POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 """Read one summary row for `PollResult`, and the first due rows, each with the number of its queue."""
@@ -143,6 +151,16 @@ class InPlaceClaim(NamedTuple):
     key: str = ""
 
 
+class _PollSummary(NamedTuple):
+    """The summary row of a poll, as MySQL returns it. `PollResult` explains the fields."""
+
+    executed: str | None
+    receivers_json: bytes | None
+    leader: int | None
+    needs_check: int
+    has_blocked: int
+
+
 class PollResult(NamedTuple):
     """What a poll has found. `queues` has the first due rows by `queue_id`, the queue that has waited longer first.
 
@@ -167,8 +185,10 @@ class PollResult(NamedTuple):
     @property
     def is_complete(self) -> bool:
         """Whether the poll has read all due rows, each with its whole request."""
-        queues = self.queues.values()
-        return all(len(rows) < POLL_LIMIT and all(len(row.request) == row.size for row in rows) for rows in queues)
+        for rows in self.queues.values():
+            if len(rows) >= POLL_LIMIT or any(len(row.request) != row.size for row in rows):
+                return False
+        return True
 
 
 async def poll(
@@ -186,19 +206,37 @@ async def poll(
     gets the requests.
     """
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
-    found = await transaction.fetch(
+    rows = await transaction.fetch(
         as_leader if leads else POLL,
         {"own": queue_id, "lock": lock, "sent": _or_null(sent), "bytes": _MAX_POLLED_BYTES if leads else 0},
     )
-    ((executed, receivers, leader, needs_check, has_blocked),) = (row[1:6] for row in found if row[0] is None)
+    return _parse_poll(rows, queue_id)
+
+
+def _parse_poll(rows: Sequence[Sequence[Any]], queue_id: str) -> PollResult:
+    """Separate the summary row from the due rows, and group these by queue, in the order in which they are sent."""
+    queue_by_number = (queue_id, NO_QUEUE)
+    summary_width = len(_PollSummary._fields)
+    summaries: list[_PollSummary] = []
+    queue_of_task: list[tuple[DueTask, str]] = []
+    for queue_number, *columns in rows:
+        if queue_number is None:
+            summaries.append(_PollSummary._make(columns[:summary_width]))
+        else:
+            queue_of_task.append((_parse_task(columns[summary_width:]), queue_by_number[queue_number]))
+    (summary,) = summaries
+
     queues: dict[str, list[DueTask]] = {}
-    for number, row in sorted(((row[0], _parse_task(row[6:])) for row in found if row[0] is not None), key=_place):
-        queues.setdefault((queue_id, NO_QUEUE)[number], []).append(row)
-    return PollResult(queues, bool(needs_check), bool(has_blocked), leader, executed, json.loads(receivers or "[]"))
-
-
-def _place(numbered: tuple[int, DueTask]) -> tuple[bytes, str]:
-    return numbered[1].due_at, numbered[1].key
+    for task, task_queue_id in sorted(queue_of_task, key=lambda pair: (pair[0].due_at, pair[0].key)):
+        queues.setdefault(task_queue_id, []).append(task)
+    return PollResult(
+        queues,
+        needs_check=bool(summary.needs_check),
+        has_blocked=bool(summary.has_blocked),
+        leader=summary.leader,
+        executed=summary.executed,
+        receivers=json.loads(summary.receivers_json or "[]"),
+    )
 
 
 def _parse_task(columns: Sequence[Any]) -> DueTask:
@@ -227,11 +265,12 @@ async def claim(
     another queue later.
     """
     rows: list[DueTask] = []
-    size = 0
+    batch_bytes = 0
     parameters = {"queue_id": queue_id, "own": relay_queue_id, "most": limit, **(in_place or InPlaceClaim())._asdict()}
     parameters |= {"sent": _or_null(sent), "bytes": _SMALL_REQUEST_BYTES}
     for row in map(_parse_task, await transaction.fetch(LOCK_DUE, parameters)):
-        if (size := size + row.size) > MAX_BATCH_BYTES and rows:
+        batch_bytes += row.size
+        if batch_bytes > MAX_BATCH_BYTES and rows:
             break
         rows.append(row)
     if large_keys := [row.key for row in rows if row.size > _SMALL_REQUEST_BYTES]:
@@ -288,8 +327,8 @@ async def record_outcomes(
     await changed_payloads.add_keys(
         transaction, relay_queue_id, [row.key for row, outcome in outcomes.items() if outcome.other_payload]
     )
-    if not (passed_over := {key for key, _ in outcome_by_identity} - {key for key, _, _ in locked}):
+    if not (skipped_keys := {key for key, _ in outcome_by_identity} - {key for key, _, _ in locked}):
         return []
     # A failover can lose a row together with its task. If the key is written again, this outcome is not that row's.
-    existing = {key for (key,) in await transaction.fetch(EXISTING, {"queue_id": queue_id, "keys": [*passed_over]})}
+    existing = {key for (key,) in await transaction.fetch(EXISTING, {"queue_id": queue_id, "keys": [*skipped_keys]})}
     return [row for row in outcomes if row.key in existing]

@@ -94,15 +94,15 @@ async def lock_submitted(
     """Lock the rows of these tasks. Their ids are compared too, because a key may stand for a newer task by now."""
     if not keys:
         return SubmittedRows([], set())
-    locked, existing = (
-        [
-            one
-            for one in map(PrunableRow._make, answer.rows)
-            if one.state == RowState.SUBMITTED and one.queue_id in {queue_id, NO_QUEUE} and one.task_id in task_ids
-        ]
-        for answer in await tx.together((LOCK, {"keys": keys}), (FIND, {"keys": keys}))
-    )
-    return SubmittedRows(locked, {one.task_id for one in set(existing).difference(locked) if one.task_id})
+
+    def belongs_to_tasks(row: PrunableRow) -> bool:
+        return row.state == RowState.SUBMITTED and row.queue_id in {queue_id, NO_QUEUE} and row.task_id in task_ids
+
+    lock_answer, find_answer = await tx.together((LOCK, {"keys": keys}), (FIND, {"keys": keys}))
+    locked = [row for row in map(PrunableRow._make, lock_answer.rows) if belongs_to_tasks(row)]
+    existing = {row for row in map(PrunableRow._make, find_answer.rows) if belongs_to_tasks(row)}
+    locked_by_others = existing.difference(locked)
+    return SubmittedRows(locked, {row.task_id for row in locked_by_others if row.task_id})
 
 
 async def delete(tx: Transaction, locked: Sequence[PrunableRow]) -> int:
@@ -112,6 +112,6 @@ async def delete(tx: Transaction, locked: Sequence[PrunableRow]) -> int:
 
 async def remove_entries(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
     """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
-    wanted = {PrunableRow(one.key, one.queue_id, one.state, one.task_id, one.due_at) for one in entries}
-    locked = map(PrunableRow._make, await tx.fetch(LOCK, {"keys": [one.key for one in entries]}))
-    return await delete(tx, [one for one in locked if one in wanted])
+    as_read = {PrunableRow(entry.key, entry.queue_id, entry.state, entry.task_id, entry.due_at) for entry in entries}
+    locked = map(PrunableRow._make, await tx.fetch(LOCK, {"keys": [entry.key for entry in entries]}))
+    return await delete(tx, [row for row in locked if row in as_read])

@@ -50,14 +50,14 @@ STATES_AND_QUEUES: Final = sql(
     "SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state,"
     f" queue_id LIMIT {MAX_ROWS}"
 )
+_FIRST_ROWS: Final = f"({_SELECT_SAMPLE} ORDER BY due_at LIMIT {MAX_ROWS})"
+_FIRST_ROW_OF_EACH_DAY: Final = " UNION ".join(
+    f"({_SELECT_SAMPLE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1)"
+    for days in range(1, 10)
+)
+_LAST_ROW: Final = f"({_SELECT_SAMPLE} ORDER BY due_at DESC LIMIT 1)"
 SAMPLE: Final = sql(
-    "SELECT created_at, due_at, reason FROM"
-    f" (({_SELECT_SAMPLE} ORDER BY due_at LIMIT {MAX_ROWS}) UNION"
-    + "".join(
-        f" ({_SELECT_SAMPLE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1) UNION"
-        for days in range(1, 10)
-    )
-    + f" ({_SELECT_SAMPLE} ORDER BY due_at DESC LIMIT 1)) AS found"
+    f"SELECT created_at, due_at, reason FROM ({_FIRST_ROWS} UNION {_FIRST_ROW_OF_EACH_DAY} UNION {_LAST_ROW}) AS found"
 )
 """Read enough rows of a state and queue to count them up to MAX_ROWS, and to find the one that is most overdue.
 
@@ -185,12 +185,12 @@ class Outbox:
 
     async def summary(self) -> OutboxSummary | None:
         """Summarise the rows that are not submitted. Return None if nobody uses the outbox."""
-        groups, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
-        if not groups and not changed_keys:
+        states_and_queues, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
+        if not states_and_queues and not changed_keys:
             return None
         refused: list[OutboxEntry] = []
         summary, served_queues = OutboxSummary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
-        for state, queue_id in groups:
+        for state, queue_id in states_and_queues:
             if state == RowState.REFUSED:
                 refused += await self._read_page(state, queue_id)
             if state != RowState.WAITING:
@@ -307,7 +307,8 @@ class Outbox:
                 KEYS_WITHOUT_RESULT, queue_id=self._queue_id, of_queue=row_queue_id, **parameters
             )
             keys = [key for key in (text or "").split() if key.isascii()]
-            entries = await self.find_by_keys(*keys[:: -(1 + len(keys) // most)])
+            stride = 1 + len(keys) // most
+            entries = await self.find_by_keys(*keys[::-stride])  # backwards, so that the newest row is among them
             sample += [
                 entry for entry in entries if entry.queue_id == row_queue_id and entry.state == RowState.SUBMITTED
             ]
@@ -344,15 +345,12 @@ class Outbox:
         names = await self.receiver_names()
         async for page in self.pages(RowState.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             own_entries = [entry for entry in page if entry.queue == self._queue_id]
-            ids = [entry.task_id for entry in own_entries]
-            found = {
-                row[0]
-                for row in await self._rows.fetch(TASKS_WITH_RESULT, names=names, queue_id=self._queue_id, task_ids=ids)
-            }
-            yield (
-                [entry for entry in own_entries if entry.task_id in found],
-                [entry for entry in own_entries if entry.task_id not in found],
-            )
+            task_ids = [entry.task_id for entry in own_entries]
+            rows = await self._rows.fetch(TASKS_WITH_RESULT, names=names, queue_id=self._queue_id, task_ids=task_ids)
+            ids_with_result = {task_id for (task_id,) in rows}
+            with_result = [entry for entry in own_entries if entry.task_id in ids_with_result]
+            without_result = [entry for entry in own_entries if entry.task_id not in ids_with_result]
+            yield with_result, without_result
 
     async def receiver_names(self) -> list[str]:
         """Return the names under which receivers have stored this queue's results."""

@@ -42,8 +42,9 @@ class TaskInsert(Insert):
 
     inherit_cache = True
     key: str
-    awaited: tuple[Sequence[str], str] = ((), "")
-    """The keys of the tasks that it waits for, and its queue."""
+    awaited_keys: Sequence[str] = ()
+    """The keys of the tasks that it waits for."""
+    queue_id: str = ""
 
 
 class _Hex(TypeDecorator[str]):
