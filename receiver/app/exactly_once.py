@@ -46,7 +46,8 @@ NO_ON_SUCCESS_MESSAGE: Final = (
 USE_ONCE_ADVICE: Final = (
     "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
 )
-"""The advice for a body that is too slow. Without the pause, a task could commit on a new worker and on an old one."""
+"""The advice for a body that is too slow. Unless the queue is paused, a task could commit on a new and an old worker.
+"""
 
 CELERY: Final = "celery"
 """The payload version of every Celery message, and the versions in the marker when one is handed back."""

@@ -122,9 +122,9 @@ async def _list_schedules(client: OrbitClient) -> dict[str, ScheduleSummary]:
 
 
 async def _read_permissions(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
-    """Return the credential's permissions, or `if_unknown` if the node is too old to report them.
+    """Return the credential's permissions, or `if_unknown` if Orbit is too old to report them.
 
-    By default, all permissions are then assumed: the node will refuse the first request that lacks one.
+    By default, all permissions are then assumed: Orbit will refuse the first request that lacks one.
     """
     answer = await none_if_unsupported(client.get_permissions())
     return if_unknown if answer is None else frozenset(answer.permissions)

@@ -39,7 +39,7 @@ DEBOUNCE_S: Final = 0.03
 BACKLOG_PAUSE_S: Final = 0.25
 """The longest extra pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The pause while another relay is the leader. The leader marks a row as submitted within half of this time."""
+"""The pause while another relay is the leader. The leader marks its rows as submitted in batches, every GROUP_S."""
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while the commit watch works. A row can also become due without a COMMIT, when its claim expires."""
 
@@ -138,10 +138,11 @@ class PollTimer:
         has_found_rows, self._has_found_rows = self._has_found_rows, False
         was_follow_up, self._is_follow_up = self._is_follow_up, False
         if self._watch_released is not None and not self._has_new_commit:
+            # The poll for the last notification is done, and the watch is held until it may wait for a COMMIT again.
             if has_found_rows or not was_follow_up:
                 await self._wait(started_at, self._debounce_s)
             if has_found_rows and not self._watch_missed_rows:
-                # These rows cause commits of our own, so a wait would only return at once.
+                # These rows cause commits of our own, so the watch would return at once. Just poll again.
                 self._is_follow_up = True
                 return
             self.release_watch()

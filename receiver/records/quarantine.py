@@ -174,6 +174,7 @@ UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
+"""Read the `QuarantineState` of each of these deliveries."""
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
 """Give a row the digest of the event in the inbox, so that it counts as stored."""
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")

@@ -55,6 +55,7 @@ CREATE: Final = sql(
 )
 REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")
+"""Like REPLACE, but the view keeps its result."""
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_WHERE_TASK}")
 REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_WHERE_TASK}")
 """Deletes one view. For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""

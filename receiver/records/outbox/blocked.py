@@ -69,6 +69,7 @@ CANCELLED: Final = sql(
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target AND o.queue_id = $queue_id"
     " WHERE r.kind = 'key' AND r.target IN ($keys) AND r.queue_id IN ($own, '') AND r.revoked_at >= o.created_at"
 )
+"""Find those of these rows whose keys were revoked after they were written."""
 TRY_LOCK_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
@@ -120,6 +121,7 @@ TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
+"""Read the task id of each awaited key, and whether it was cancelled."""
 AFTER_KEYS_PAGE: Final = sql(
     f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_WHERE_BLOCKED}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"

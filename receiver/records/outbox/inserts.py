@@ -92,7 +92,7 @@ def upsert_for(row: Mapping[str, Any]) -> str:
 
 
 def insert_for(row: Mapping[str, Any]) -> str:
-    """Return the INSERT whose parameters are the values of `row_of`, or those of `by_payload`."""
+    """Return the INSERT whose parameters are a row of `receiver.outbox.request.build_row`."""
     state_and_reason = "%(state)s, %(reason)s" if "state" in row else f"'{RowState.WAITING}', NULL"
     return _INSERT.format(state_and_reason) + upsert_for(row)
 

@@ -17,7 +17,7 @@ from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LE
 WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{RowState.BLOCKED}'"
 RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
-"""A row that is longer than its request has taken the key of a discarded one, and its own join is not made yet."""
+"""A row with awaited keys after its request has taken the key of a discarded row, and its own join is not made yet."""
 
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 """A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
@@ -119,9 +119,11 @@ CLAIM: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE},"
     f" due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {WHERE_KEYS}"
 )
+"""Lease rows to one relay, by making them due again only after LEASE_S."""
 CLAIM_IN_PLACE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
 )
+"""The claim for when the application holds a lock on the index `by_state`; see `claims.InPlaceClaim`."""
 CHOOSE_QUEUE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
 )
